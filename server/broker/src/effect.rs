@@ -1,6 +1,7 @@
 //! The results of applying an entry, as plain data: an outcome for each operation, a response for each batch, and
 //! effects for the caller to carry out. The error messages here are not meant for clients.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -368,6 +369,15 @@ pub enum Effect {
     TimerSet {
         /// When the earliest of them is due, in nanoseconds.
         due: u64,
+    },
+    /// Messages with a TTL were stored in a queue that has declared arguments.
+    Expiring {
+        /// The queue.
+        channel: ChannelId,
+        /// The sequences of the messages.
+        sequences: Range<u64>,
+        /// When they expire, in nanoseconds.
+        at: u64,
     },
     /// A block is full and will not change again. It should be written to the on-disk index.
     Sealed {

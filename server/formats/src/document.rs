@@ -39,6 +39,15 @@ impl UnreadableDocument {
     }
 }
 
+/// Decodes a value that is stored outside the catalog. `name` describes it in the error.
+///
+/// # Errors
+///
+/// If it has another shape.
+pub fn decode_value<T: DeserializeOwned>(name: &str, value: &[u8]) -> Result<T, UnreadableDocument> {
+    serde_json::from_slice(value).map_err(|error| UnreadableDocument::new(name, error))
+}
+
 /// Decodes a document. Returns `None` if it is missing.
 ///
 /// # Errors

@@ -101,7 +101,7 @@ fn cause_of(reason: DropReason) -> Option<&'static str> {
             Some("they reached their receive limit under `onReceiveLimit: drop` or `compatibility: strict`")
         }
         DropReason::Overflow => Some("the queue is full and drops its oldest messages"),
-        DropReason::Purged | DropReason::Deleted | DropReason::Canceled => None,
+        DropReason::Rejected | DropReason::Purged | DropReason::Deleted | DropReason::Canceled => None,
     }
 }
 

@@ -6,7 +6,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use kubemq_broker::{DeliveryOrder, Stored};
+use kubemq_broker::{Arrival, Cause, Death, DeliveryOrder, MoveItem, Stored};
+use kubemq_policy::rules::Settings;
 use kubemq_proto::stored;
 use kubemq_proto::view::PolicyView;
 
@@ -34,6 +35,14 @@ impl ReturnPolicy {
         is_cleared: true,
         has_key: false,
     };
+
+    /// Returns the dead-letter queue that the arguments of `queue`, the sender or a rule name, in that order. Only the
+    /// arguments apply to a message that is a dead letter already.
+    pub(super) fn dead_letter_queue(&self, queue: &str, settings: Option<&Settings>) -> Option<Arc<str>> {
+        let named = || self.max_receive_queue.clone().or_else(|| settings?.dead_letter_queue.clone());
+
+        settings.and_then(|it| it.forward_queue(queue)).or_else(|| named().filter(|_| !self.is_cleared))
+    }
 
     /// Returns the policy of a delivery. It shares the name of its dead-letter queue with `previous`, if that is equal.
     fn of(delivery: &Delivery, previous: Option<&Self>) -> Self {
@@ -79,6 +88,20 @@ pub(super) struct Unsettled {
     pub(super) receive_count: u32,
     /// The index of its policy in [`Policies`].
     policy: u32,
+}
+
+impl Unsettled {
+    /// Returns the item that moves the message to a dead-letter queue, where it does not expire.
+    pub(super) fn to_dead_letter(self, cause: Cause) -> MoveItem {
+        MoveItem {
+            sequence: self.sequence,
+            receive_count: 0,
+            expires_at: 0,
+            stored: Some(self.stored),
+            arrival: Some(Arrival::DeadLetter(Death { cause, attempts: self.receive_count })),
+            unique_key: None,
+        }
+    }
 }
 
 /// Messages sorted by sequence. Removing them in order from either end shifts no other element.

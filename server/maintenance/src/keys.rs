@@ -46,7 +46,7 @@ impl KeyExpiry {
         let clock = &self.clock;
         loop {
             let rules = self.rules.current();
-            let interval = if self.rules.is_empty() { IDLE_INTERVAL } else { CHECK_INTERVAL };
+            let interval = if self.rules.has_rules() { CHECK_INTERVAL } else { IDLE_INTERVAL };
             clock.timeout(interval, self.rules.replaced(&rules)).await.ok();
             self.leadership.wait_until_leader().await;
             let grace = if self.index_memory.is_full_of_keys() { 0 } else { GRACE_PERIOD_NANOS };

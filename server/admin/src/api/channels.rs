@@ -13,6 +13,7 @@ use kubemq_maintenance::retention::{RetentionLimits, TopicRetention};
 use kubemq_management::inventory;
 use kubemq_management::state::catch_up;
 use kubemq_policy::access::Action;
+use kubemq_policy::rules::{Priorities, QueueArguments};
 use kubemq_schema::quantities::format_size;
 
 use super::channel_list::ChannelsView;
@@ -126,6 +127,10 @@ fn settings(call: &Call, kind: Kind, name: &str) -> Vec<ChannelSetting> {
         pattern: Some(rule.pattern().to_owned()),
     });
     let mut settings: Vec<_> = from_rules.collect();
+    if kind == Kind::Queue {
+        settings.extend(call.gateway.state().rules().declared().arguments(name).iter().flat_map(declared_settings));
+    }
+
     let mut limits = limits(call, kind, name, settings.iter().find(|setting| setting.name == "compactBy"));
     limits.retain(|limit| settings.iter().all(|setting| setting.name != limit.name));
     settings.append(&mut limits);
@@ -176,6 +181,31 @@ fn topic_settings(TopicRetention { limits, unconfigured, partition_bytes }: Topi
     ];
     let changed = rows.into_iter().filter(|(_, is_changed, _)| *is_changed);
     changed.map(|(name, _, value)| topic_setting(name, shown(value))).collect()
+}
+
+/// Returns the arguments that a queue was declared with, under the names of the settings that they correspond to.
+fn declared_settings(arguments: &QueueArguments) -> Vec<ChannelSetting> {
+    let millis = |millis: u64| duration(Duration::from_millis(millis));
+    let overflow = if arguments.drops_oldest { "drop_oldest" } else { "reject" };
+    let priorities = |priorities| match priorities {
+        Priorities::UpTo(max) => format!("0 to {max}"),
+        Priorities::Two => "normal and high".to_owned(),
+    };
+
+    let rows = [
+        ("maxReceiveCount", arguments.max_receive_count.map(|count| count.to_string())),
+        ("maxAge", arguments.max_age_ms.map(millis)),
+        ("maxMessages", arguments.max_messages.map(|count| count.to_string())),
+        ("maxBytes", arguments.max_bytes.map(format_size)),
+        ("overflow", arguments.max_messages.or(arguments.max_bytes).map(|_| overflow.to_owned())),
+        ("processingTimeout", arguments.processing_timeout_ms.map(millis)),
+        ("priorities", arguments.priorities.map(priorities)),
+        ("deadLetters", arguments.forwards.then(|| "forwarded to an exchange".to_owned())),
+    ];
+    let setting = |(name, value): (&str, Option<String>)| {
+        Some(ChannelSetting { name: name.to_owned(), value: value?, rule: "queue arguments".to_owned(), pattern: None })
+    };
+    rows.into_iter().filter_map(setting).collect()
 }
 
 fn topic_setting(name: &str, value: String) -> ChannelSetting {

@@ -73,12 +73,21 @@ pub enum DropReason {
     Overflow = 5,
     /// They were delayed, and were canceled or replaced by their key. Needs level 4.
     Canceled = 6,
+    /// A consumer rejected them, and they have no dead-letter queue. Needs level 9.
+    Rejected = 7,
 }
 
 impl DropReason {
     /// All reasons, in the order of their numbers.
-    pub const ALL: [Self; 6] =
-        [Self::Expired, Self::ReceiveLimit, Self::Purged, Self::Deleted, Self::Overflow, Self::Canceled];
+    pub const ALL: [Self; 7] = [
+        Self::Expired,
+        Self::ReceiveLimit,
+        Self::Purged,
+        Self::Deleted,
+        Self::Overflow,
+        Self::Canceled,
+        Self::Rejected,
+    ];
 
     /// The reason's name in metrics and logs.
     #[must_use]
@@ -90,6 +99,7 @@ impl DropReason {
             Self::Deleted => "deleted",
             Self::Overflow => "overflow",
             Self::Canceled => "cancelled",
+            Self::Rejected => "rejected",
         }
     }
 }

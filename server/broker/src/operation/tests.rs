@@ -488,7 +488,7 @@ fn invalid_input_gives_a_specific_error() {
         (&[3, 1, 5, 1, 1, b'a', 7, 0], DecodeError::UnknownMode(7)),
         (&[3, 1, 5, 1, 1, b'a', 1, 0x81, 0x20], DecodeError::TooMany),
         (&[5, 1, 0x81, 0x08], DecodeError::TooMany),
-        (&[4, 2, 7, 1, 0], DecodeError::UnknownReason(7)),
+        (&[4, 2, 8, 1, 0], DecodeError::UnknownReason(8)),
         (&[1, 2, 1, 1, b'a', 0, 0, 128, 0, 2], DecodeError::Number),
         (&[1, 2, 1, 1, b'a', 0, 0, 64, 1, 0], DecodeError::Number),
         (&[1, 2, 1, 1, b'a', 0, 0, 8, 10, 0], DecodeError::Number),

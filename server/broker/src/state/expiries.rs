@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::State;
 use crate::channel::Channel;
+use crate::effect::Effect;
 use crate::name::ChannelId;
 use crate::sequences::Sequences;
 use crate::timer::{BUCKET_NANOS, SECOND};
@@ -68,6 +69,8 @@ pub(crate) struct Expiries {
     minutes: BTreeMap<u64, Arc<BTreeMap<ChannelId, Vec<Expiring>>>>,
     lists: u64,
     entries: u64,
+    /// The effects of the entry that is being applied.
+    pub(super) announced: Vec<Effect>,
 }
 
 impl Expiries {
@@ -84,6 +87,20 @@ impl Expiries {
         }
         list.push(Expiring { first: sequence, count: 1, second });
         self.entries += 1;
+    }
+
+    /// Reports the exact time at which the newest message of a queue expires, which the lists do not keep.
+    pub(crate) fn announce(&mut self, id: ChannelId, sequence: u64, expires_at: u64) {
+        match self.announced.last_mut() {
+            Some(Effect::Expiring { channel, sequences, at })
+                if (*channel, sequences.end, *at) == (id, sequence, expires_at) =>
+            {
+                sequences.end += 1
+            }
+            _ => {
+                self.announced.push(Effect::Expiring { channel: id, sequences: sequence..sequence + 1, at: expires_at })
+            }
+        }
     }
 
     /// Returns the list to append to, creating it if needed.

@@ -183,6 +183,7 @@ impl State {
             applied.responses.push(response_to(batch, batch_outcome));
         }
 
+        context.effects.append(&mut self.expiries.announced);
         applied.effects = context.finish();
         applied
     }

@@ -8,6 +8,7 @@ use super::memory::ChannelMemory;
 use super::{ApplyContext, State, jobs, kafka};
 use crate::catalog::Documents;
 use crate::channel::{Channel, Removed};
+use crate::channel_documents::ARGUMENTS_DOCUMENT;
 use crate::copies::MessageCopy;
 use crate::effect::{Effect, OperationError, Outcome};
 use crate::keys::{HeldKey, Holder};
@@ -70,8 +71,13 @@ impl State {
 
     /// Records when the newest message of a queue expires. Stored events are removed by retention instead.
     pub(crate) fn track_expiry(&mut self, id: ChannelId, sequence: u64, at: u64) {
-        if at > 0 && self.channels.get(&id).is_some_and(|channel| channel.kind() == Kind::Queue) {
+        if at > 0
+            && let Some(queue) = self.channels.get(&id).filter(|channel| channel.kind() == Kind::Queue)
+        {
             self.expiries.add(id, sequence, at);
+            if queue.documents().get(ARGUMENTS_DOCUMENT).is_some() {
+                self.expiries.announce(id, sequence, at);
+            }
         }
     }
 
@@ -134,6 +140,9 @@ impl State {
         // The reasons from `Overflow` on are unknown to nodes below this level.
         if reason >= DropReason::Overflow {
             self.documents.require(Feature::Rules)?;
+        }
+        if reason == DropReason::Rejected {
+            self.documents.require(Feature::Topology)?;
         }
 
         let ranges = sequences.ranges().iter().copied();

@@ -1,5 +1,6 @@
 //! Looking at the ready messages of a queue without taking them.
 
+use kubemq_broker::Cause;
 use kubemq_replica::response_budget::MemoryReservation;
 use kubemq_replica::{LEADER_RETRY_BACKOFF, Unavailable};
 
@@ -104,7 +105,7 @@ impl QueueReader {
                 let Some(delivery) = delivery else { continue };
 
                 if delivery.has_expired(self.time.now()) {
-                    expired.push(message.to_dead_letter());
+                    expired.push(message.to_dead_letter(Cause::Expired));
                     continue;
                 }
                 if delivery.message.len() as u64 > take.fetch.max_message_bytes {

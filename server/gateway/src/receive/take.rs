@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use kubemq_broker::{ChannelId, DeliveryOrder, Feature, Kind, MoveItem};
+use kubemq_broker::{Cause, ChannelId, DeliveryOrder, Feature, Kind, MoveItem};
 use kubemq_replica::dispatch::{PollRequest, Reserved};
 use kubemq_replica::response_budget::{BudgetExhausted, MemoryReservation};
 use kubemq_replica::{LEADER_RETRY_BACKOFF, LEADER_TIMEOUT, Unavailable};
@@ -358,7 +358,7 @@ impl QueueReader {
 
         let message = reserved.messages.pop_front();
         if is_expired {
-            reserved.expired.extend(message.map(|message| message.to_dead_letter()));
+            reserved.expired.extend(message.map(|message| message.to_dead_letter(Cause::Expired)));
             return ControlFlow::Continue(());
         }
 

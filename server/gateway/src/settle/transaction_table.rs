@@ -209,7 +209,8 @@ impl Transactions {
     pub(super) fn reschedule(&self, rules: &Rules) {
         let mut table = self.0.table.lock();
         let Table { by_id, deadlines, .. } = &mut *table;
-        if deadlines.is_empty() && !rules.current().uses("processingTimeout") {
+        let has_timeouts = rules.current().uses("processingTimeout") || rules.declared().has_processing_timeout();
+        if deadlines.is_empty() && !has_timeouts {
             return;
         }
 

@@ -24,6 +24,13 @@ pub(crate) fn log_drops(shared_state: &SharedState) {
         let name = reason.name();
         if reason == DropReason::ReceiveLimit {
             tracing::warn!(reason = name, messages, queues, "messages reached their receive limit and were dropped");
+        } else if reason == DropReason::Rejected {
+            tracing::warn!(
+                reason = name,
+                messages,
+                queues,
+                "rejected messages were dropped, because they have no dead-letter queue"
+            );
         } else if reason == DropReason::Overflow {
             tracing::warn!(
                 reason = name,

@@ -5,14 +5,14 @@
 //! lists every few seconds and proposes to drop or dead-letter what has expired. A message in flight is left to its
 //! consumer and checked again later. Recently expired messages are also left to consumers, because their responses
 //! report how many messages expired. In a queue with bounds they would take the place of new messages, so there the
-//! leader removes them every second.
+//! leader removes them every second. It does so in declared queues too, for what `removals` has not scheduled.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kubemq_broker::limits::MAX_MOVE_ITEMS;
-use kubemq_broker::{ChannelId, DropReason, ExpiryKey, Kind, MoveItem, MoveMode, Name, Operation, Sequences};
+use kubemq_broker::{Cause, ChannelId, DropReason, ExpiryKey, Kind, MoveItem, MoveMode, Name, Operation, Sequences};
 use kubemq_policy::rules::{RuleSet, Rules};
 use kubemq_replica::catalog::Catalog;
 use kubemq_replica::dispatch::SharedState;
@@ -80,20 +80,22 @@ impl MessageExpiry {
         }
     }
 
-    /// Removes the expired messages that would keep others out of their queues, until the node stops. Only a leader's
-    /// proposals take effect.
-    pub(crate) async fn free_bounded_queues(self) {
+    /// Removes the expired messages of declared queues, and those that would keep others out of their queues, until the
+    /// node stops. Only a leader's proposals take effect.
+    pub(crate) async fn drop_without_grace(self) {
         loop {
             let until_next_second = Duration::from_nanos(SECOND_NANOS - self.time.now().0 % SECOND_NANOS);
             self.clock.sleep(until_next_second).await;
             self.catalog.wait_until_active_leader().await;
             let mut members = rules_of_members(&self.catalog, &self.rules);
             members.retain(|rules| ["maxMessages", "maxBytes", "uniqueBy"].into_iter().any(|name| rules.uses(name)));
-            let is_bounded = |queue: &str| members.iter().any(|rules| has_bounds(rules, queue));
+            let declared = self.rules.declared();
+            let is_urgent =
+                |queue: &str| declared.contains(queue) || members.iter().any(|rules| has_bounds(rules, queue));
             let now = self.time.now().0;
-            let mut next = (!members.is_empty()).then(ExpiryKey::default);
+            let mut next = (!members.is_empty() || !declared.is_empty()).then(ExpiryKey::default);
             while let Some(from) = next.filter(|from| !from.is_after(now)) {
-                next = self.scan_step(from, now, is_bounded).await;
+                next = self.scan_step(from, now, is_urgent).await;
             }
         }
     }
@@ -147,7 +149,11 @@ impl MessageExpiry {
                 && let Some(sequence) = expired.next()
             {
                 items.extend(
-                    self.messages.index().message(channel, sequence).await?.map(|message| message.to_dead_letter()),
+                    self.messages
+                        .index()
+                        .message(channel, sequence)
+                        .await?
+                        .map(|message| message.to_dead_letter(Cause::Expired)),
                 );
             }
             self.proposer.propose(move_operations(channel, to, MoveMode::Expired, &items)).await?;
@@ -169,7 +175,7 @@ pub fn expiry_queue(catalog: &Catalog, rules: &Rules, queue: &str) -> Option<Arc
     expiry_queue_under(&rules_of_members(catalog, rules), queue)
 }
 
-fn expiry_queue_under(members: &[Arc<RuleSet>], queue: &str) -> Option<Arc<str>> {
+pub(super) fn expiry_queue_under(members: &[Arc<RuleSet>], queue: &str) -> Option<Arc<str>> {
     members.iter().find_map(|rules| rules.resolve(Kind::Queue, queue)?.expiry_queue(queue))
 }
 

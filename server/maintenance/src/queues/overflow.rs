@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_broker::{Channel, ChannelId, DropReason, Kind, MessageRange, Operation};
+use kubemq_broker::{Cause, Channel, ChannelId, Kind, MessageRange};
 use kubemq_policy::rules::{RuleSet, Rules};
 use kubemq_replica::catalog::Catalog;
-use kubemq_replica::dispatch::{Bounds, MessageSizes, SharedState};
-use kubemq_replica::{MessageStore, Proposer, Replica};
+use kubemq_replica::dispatch::{Bounds, MessageSizes, Removal, SharedState};
+use kubemq_replica::{MessageStore, Replica};
 use kubemq_runtime::Clock;
 
+use super::removals::Remover;
 use crate::shared_rules::rules_of_members;
 
 /// How often the queues are checked while a rule sets `overflow`.
@@ -57,7 +58,7 @@ pub(crate) struct Overflow {
     catalog: Catalog,
     rules: Rules,
     messages: MessageStore,
-    proposer: Proposer,
+    remover: Remover,
 }
 
 impl Overflow {
@@ -69,7 +70,7 @@ impl Overflow {
             catalog: Catalog::new(replica),
             rules: replica.rules().clone(),
             messages: replica.messages(),
-            proposer: replica.proposer(),
+            remover: Remover::new(replica),
         }
     }
 
@@ -132,10 +133,11 @@ impl Overflow {
             if overflow.sequences.is_empty() {
                 self.clock.sleep(STEP_DELAY).await;
             } else {
-                let operation =
-                    Operation::Drop { channel, sequences: overflow.sequences, reason: DropReason::Overflow };
-                if let Err(error) = self.proposer.propose(vec![operation.to_bytes()]).await {
-                    tracing::debug!(%error, "could not drop the oldest messages of a full queue; will retry");
+                let removal = Removal { channel, cause: Cause::Overflow, sequences: overflow.sequences };
+                // After a lost proposal, the outbox releases the messages.
+                let Ok(is_removed) = self.remover.remove(std::slice::from_ref(&removal)).await else { break };
+                if !is_removed {
+                    self.shared_state.queues().release_undelivered(self.node, channel, removal.sequences.iter());
                     break;
                 }
             }

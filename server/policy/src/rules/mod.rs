@@ -3,6 +3,9 @@
 //! Rules come from this node's configuration file and from the catalog. Each node resolves them for the messages of its
 //! own clients, and puts what the state machine needs into each operation.
 //!
+//! A queue may also have been declared with [`QueueArguments`], which are a document of that queue. They are merged into
+//! its settings, and may lower the limits of its rules.
+//!
 //! The state machine never sees a rule. The sender's node puts bounds, key hashes and the priority into the operation
 //! (the gateway's `send/arrival`, for every way into a queue), so replicas cannot diverge over a rule. Bounds and
 //! de-duplication are decided when the entry is applied. The leader enforces order, turns and delivery limits under its
@@ -15,6 +18,7 @@
 //! dispatcher follows (the replica's `dispatch/pauses.rs`).
 
 mod arguments;
+mod declared;
 mod delivery;
 mod exemptions;
 mod rule;
@@ -31,7 +35,8 @@ use kubemq_formats::document::UnreadableDocument;
 use kubemq_runtime::sync::Notify;
 use parking_lot::RwLock;
 
-pub use self::arguments::{Priorities, QueueArguments};
+pub use self::arguments::{Priorities, QueueArguments, ReadyBounds};
+pub use self::declared::DeclaredQueues;
 pub use self::delivery::{DeliveryLimits, MAX_RATE_COUNT, Rate};
 pub use self::exemptions::Exemption;
 pub use self::rule::{KINDS, MAX_PATTERN_BYTES, PatternError, Rule, RuleError, Spec, check_channel_pattern};
@@ -49,38 +54,75 @@ pub const DOCUMENT_PREFIX: &str = "rules/";
 #[derive(Clone, Debug, Default)]
 pub struct Rules(Arc<Shared>);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Shared {
     /// Lets a node without rules skip the lock.
     has_rules: AtomicBool,
     has_unreadable: AtomicBool,
     current: RwLock<Arc<RuleSet>>,
     changed: Notify,
+    declared: Arc<DeclaredQueues>,
+}
+
+impl Default for Shared {
+    fn default() -> Self {
+        let declared = Arc::<DeclaredQueues>::default();
+
+        Self {
+            has_rules: AtomicBool::new(false),
+            has_unreadable: AtomicBool::new(false),
+            current: RwLock::new(Arc::new(RuleSet::of_declared(Arc::clone(&declared)))),
+            changed: Notify::new(),
+            declared,
+        }
+    }
 }
 
 impl Rules {
-    /// Returns the merged settings of a channel, or `None` if no rule matches it.
+    /// Returns the merged settings of a channel, or `None` if it has no arguments and no rule matches it.
     #[inline]
     #[must_use]
     pub fn resolve(&self, kind: Kind, channel: &str) -> Option<Arc<Settings>> {
-        if self.is_empty() { None } else { self.current().resolve(kind, channel) }
+        if self.has_rules() {
+            self.current().resolve(kind, channel)
+        } else {
+            self.0.declared.merge(kind, channel, None)
+        }
     }
 
-    /// Fails if a rule for this channel is unreadable. Messages must then neither enter nor leave it.
+    /// Fails if a rule or the arguments of this channel are unreadable. Messages must then neither enter nor leave it.
     ///
     /// # Errors
     ///
     /// [`UnreadableDocument`] names the rule that is unreadable.
     #[inline]
     pub fn check(&self, kind: Kind, channel: &str) -> Result<(), UnreadableDocument> {
-        if self.0.has_unreadable.load(Ordering::Relaxed) { self.current().check(kind, channel) } else { Ok(()) }
+        if self.0.has_unreadable.load(Ordering::Relaxed) {
+            self.current().check(kind, channel)
+        } else {
+            self.0.declared.check(kind, channel)
+        }
     }
 
-    /// Returns whether there are no rules at all.
+    /// Returns whether there are no rules and no arguments at all.
     #[inline]
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        !self.0.has_rules.load(Ordering::Relaxed)
+        !self.has_rules() && self.0.declared.is_empty()
+    }
+
+    /// Returns whether there is any rule.
+    #[inline]
+    #[must_use]
+    pub fn has_rules(&self) -> bool {
+        self.0.has_rules.load(Ordering::Relaxed)
+    }
+
+    /// Returns the arguments of the declared queues. A change of them does not replace the set of rules.
+    #[inline]
+    #[must_use]
+    pub fn declared(&self) -> &DeclaredQueues {
+        &self.0.declared
     }
 
     /// Returns the rules as they are now. A change replaces the whole set.

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::DOCUMENT_PREFIX;
+use super::declared::DeclaredQueues;
 use super::exemptions::{self, Exemption};
 use super::rule::{KINDS, Rule, kind_named, precedence};
 use super::settings::{Settings, WITHOUT};
@@ -21,7 +22,7 @@ pub const MAX_CACHED_CHANNELS: usize = 16_384;
 
 type Cache = BTreeMap<Box<str>, Option<Arc<Settings>>>;
 
-/// An immutable set of rules, from which each channel's settings are resolved.
+/// An immutable set of rules, from which each channel's settings are resolved together with its current arguments.
 #[derive(Debug, Default)]
 pub struct RuleSet {
     file: Vec<Rule>,
@@ -34,6 +35,8 @@ pub struct RuleSet {
     in_force: Vec<Rule>,
     cache: Mutex<BTreeMap<Kind, Cache>>,
     exemptions: OnceLock<Vec<Exemption>>,
+    /// Shared with every set that is derived from this one.
+    declared: Arc<DeclaredQueues>,
 }
 
 /// A stored rule of which only the scope is known.
@@ -79,12 +82,26 @@ pub fn check_file_rules(rules: &[Rule]) -> Result<(), (usize, String)> {
 }
 
 impl RuleSet {
-    fn new(file: Vec<Rule>, stored: Vec<Rule>, unreadable: Vec<UnreadableRule>, revisions: Vec<u64>) -> Self {
+    /// Returns a set without rules.
+    pub(super) fn of_declared(declared: Arc<DeclaredQueues>) -> Self {
+        Self { declared, ..Self::default() }
+    }
+
+    fn derive(&self, file: Vec<Rule>, stored: Vec<Rule>, unreadable: Vec<UnreadableRule>, revisions: Vec<u64>) -> Self {
         let mut in_force: Vec<Rule> = file.iter().chain(&stored).cloned().collect();
         // The sort is stable, so a file's rule stays ahead of the stored one that it shadows.
         in_force.sort_by(|a, b| (a.kind(), precedence(a.pattern())).cmp(&(b.kind(), precedence(b.pattern()))));
         in_force.dedup_by(|later, earlier| later.has_same_scope(earlier));
-        Self { file, stored, unreadable, revisions, in_force, cache: Mutex::default(), exemptions: OnceLock::new() }
+        Self {
+            file,
+            stored,
+            unreadable,
+            revisions,
+            in_force,
+            cache: Mutex::default(),
+            exemptions: OnceLock::new(),
+            declared: Arc::clone(&self.declared),
+        }
     }
 
     /// Returns the set of a member whose settings are unreadable, and so may concern any channel.
@@ -97,7 +114,7 @@ impl RuleSet {
     /// Returns the set that a node with another file has.
     #[must_use]
     pub fn with_file_rules(&self, file: Vec<Rule>) -> Self {
-        Self::new(file, self.stored.clone(), self.unreadable.clone(), self.revisions.clone())
+        self.derive(file, self.stored.clone(), self.unreadable.clone(), self.revisions.clone())
     }
 
     /// Returns the set as it will be once `rule` is stored.
@@ -105,7 +122,7 @@ impl RuleSet {
     pub fn with_stored_rule(&self, rule: &Rule) -> Self {
         let others = self.stored.iter().filter(|other| !other.has_same_scope(rule));
 
-        Self::new(self.file.clone(), others.chain([rule]).cloned().collect(), Vec::new(), Vec::new())
+        self.derive(self.file.clone(), others.chain([rule]).cloned().collect(), Vec::new(), Vec::new())
     }
 
     /// Returns this set with the stored rules of `documents`, or `None` if they have not changed.
@@ -129,7 +146,7 @@ impl RuleSet {
                 }
             }
         }
-        Some(Self::new(self.file.clone(), stored, unreadable, revisions))
+        Some(self.derive(self.file.clone(), stored, unreadable, revisions))
     }
 
     /// Fails if a rule for this channel is unreadable, unless the file shadows it. Its settings are then unknown.
@@ -138,6 +155,8 @@ impl RuleSet {
     ///
     /// [`UnreadableDocument`] names the rule that is unreadable.
     pub fn check(&self, kind: Kind, channel: &str) -> Result<(), UnreadableDocument> {
+        self.declared.check(kind, channel)?;
+
         let is_shadowed = |pattern: &str| self.file.iter().any(|rule| rule.kind() == kind && rule.pattern() == pattern);
         let mut matching =
             self.unreadable.iter().filter(|it| it.kind == kind && wildcard::matches(&it.pattern, channel));
@@ -176,9 +195,13 @@ impl RuleSet {
         self.in_force.iter().any(|rule| rule.spec().get(setting).is_some())
     }
 
-    /// Returns the merged settings of a channel, or `None` if no rule gives it any.
+    /// Returns the merged settings of a channel, or `None` if it has no arguments and no rule gives it any.
     #[must_use]
     pub fn resolve(&self, kind: Kind, channel: &str) -> Option<Arc<Settings>> {
+        self.declared.merge(kind, channel, self.resolve_rules(kind, channel))
+    }
+
+    fn resolve_rules(&self, kind: Kind, channel: &str) -> Option<Arc<Settings>> {
         if let Some(cached) = self.cache.lock().get(&kind).and_then(|cache| cache.get(channel)) {
             return cached.clone();
         }

@@ -8,13 +8,13 @@ use std::time::Duration;
 use kubemq_broker::limits::MAX_NAME_BYTES;
 use kubemq_broker::{Kind, wildcard};
 use kubemq_formats::Message;
-use kubemq_formats::names::default_dead_letter_queue;
+use kubemq_formats::names::{default_dead_letter_queue, forward_queue};
 use kubemq_proto::validate::MANAGEMENT_CHANNEL;
 use kubemq_runtime::Random;
 use kubemq_schema::quantities;
 use serde_json::Value;
 
-use super::arguments::Priorities;
+use super::arguments::{Priorities, ReadyBounds};
 use super::delivery::{DeliveryLimits, Rate};
 use super::rule::{check_pattern, precedence};
 use crate::filter::Filter;
@@ -84,7 +84,7 @@ pub const SETTINGS: [(&str, &[Kind]); 31] = [
     ("without", &[Kind::Queue, Kind::EventsStore, Kind::Events]),
 ];
 
-/// The merged settings of one channel. What no rule sets is `None`, false or empty.
+/// The merged settings of one channel. What neither a rule nor an argument sets is `None`, false or empty.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Settings {
     /// `maxReceiveCount`.
@@ -138,6 +138,8 @@ pub struct Settings {
     pub start_position: StartPolicy,
     /// The priorities that the queue was declared with. `priorityBy` wins over them.
     pub priorities: Option<Priorities>,
+    /// The bounds that the queue was declared with, if its oldest messages make way.
+    pub ready_bounds: Option<ReadyBounds>,
     /// Whether the queue was declared to move every message that dies to its forward queue.
     pub forwards: bool,
     /// `filters` by group pattern. A filter wins over those after it.
@@ -250,12 +252,22 @@ impl Settings {
         if let Some(OrderSource::Key(tag)) = &self.order { Some(tag) } else { self.fair_by.as_ref() }
     }
 
+    /// Returns the queue that takes every message that dies in `queue`, if it has one.
+    #[must_use]
+    #[inline]
+    pub fn forward_queue(&self, queue: &str) -> Option<Arc<str>> {
+        self.forwards.then(|| forward_queue(queue).into())
+    }
+
     /// Returns the queue that the expired messages of `queue` are moved to, or `None` if they are dropped.
     #[must_use]
     #[inline]
     pub fn expiry_queue(&self, queue: &str) -> Option<Arc<str>> {
-        let named = self.dead_letter_queue.clone();
+        if self.forwards {
+            return self.forward_queue(queue);
+        }
 
+        let named = self.dead_letter_queue.clone();
         self.dead_letters_expired.then(|| named.unwrap_or_else(|| default_dead_letter_queue(queue).into()))
     }
 
@@ -273,7 +285,9 @@ impl Settings {
     #[must_use]
     #[inline]
     pub fn has_no_ttl_bound_or_forwarding(&self) -> bool {
-        self.max_age.is_none() && self.max_messages.is_none() && self.max_bytes.is_none() && !self.forwards
+        let has_bound = self.max_messages.or(self.max_bytes).is_some() || self.ready_bounds.is_some();
+
+        self.max_age.is_none() && !has_bound && !self.forwards
     }
 
     /// Returns whether any group has a filter.

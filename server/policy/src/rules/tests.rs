@@ -1,5 +1,6 @@
 use std::time::Duration;
 
+use kubemq_broker::{ARGUMENTS_DOCUMENT, BatchView, Effect, Operation};
 use serde_json::{Value, json};
 
 use super::*;
@@ -316,4 +317,105 @@ fn unique_keys_and_the_metadata_need_members_that_know_them() {
     }
     assert_eq!(feature("events_store", json!({"compactBy": "metadata"})), Some(Feature::MetadataKeys));
     assert_eq!(feature("queues", json!({"deadLetterQueue": "metadata", "orderBy": "tags.metadata"})), None);
+}
+
+/// A state whose changes reach the rules as they do on a node.
+struct Declarations {
+    state: kubemq_broker::State,
+    rules: Rules,
+}
+
+impl Declarations {
+    fn new(rules: Rules) -> Self {
+        let mut declarations = Self { state: kubemq_broker::State::default(), rules };
+        declarations.apply(&[Operation::Raise { level: kubemq_broker::Feature::Topology.level() }]);
+        declarations
+    }
+
+    fn apply(&mut self, operations: &[Operation]) {
+        let operations: Vec<_> = operations.iter().map(Operation::to_bytes).collect();
+        let entry = self.state.entry() + 1;
+        let batch = BatchView { origin: 1, epoch: 1, number: entry, first_part: 1, operations: &operations };
+
+        // The order of the updates must not matter.
+        for effect in self.state.apply(entry, entry, &[batch]).effects.into_iter().rev() {
+            if let Effect::DocumentsChanged { channel } | Effect::Deleted { channel } = effect {
+                self.rules.declared().update(&self.state, channel);
+            }
+        }
+    }
+
+    /// Replaces a queue with one that has these arguments.
+    fn declare(&mut self, queue: &str, arguments: &Value) {
+        let channel = || kubemq_broker::Name::new(queue).unwrap();
+        let documents = vec![(ARGUMENTS_DOCUMENT.into(), arguments.to_string().into())];
+
+        self.apply(&[
+            Operation::Delete { kind: Kind::Queue, channel: channel() },
+            Operation::Create { kind: Kind::Queue, channel: channel() },
+            Operation::PutDocuments { kind: Kind::Queue, channel: channel(), documents },
+        ]);
+    }
+}
+
+#[test]
+fn arguments_lower_the_limits_of_rules_and_never_raise_them() {
+    let rules =
+        queues(&[(">", json!({"maxAge": "10s", "maxReceiveCount": 5, "maxMessages": 100, "deadLetterQueue": "d"}))]);
+    let mut node = Declarations::new(rules.clone());
+
+    node.declare("q", &json!({"maxAgeMs": 20_000, "maxReceiveCount": 2, "maxMessages": 0, "forwards": true}));
+    let settings = rules.resolve(Kind::Queue, "q").unwrap();
+    assert_eq!((settings.max_age, settings.max_receive_count), (Some(Duration::from_secs(10)), Some(2)));
+    assert_eq!((settings.max_messages, settings.ready_bounds), (Some(0), None));
+    assert_eq!(settings.expiry_queue("q").as_deref(), Some("q..forward"));
+    assert_eq!(rules.resolve(Kind::Queue, "q..forward"), None);
+
+    node.declare("q", &json!({"maxMessages": 7, "dropsOldest": true}));
+    let settings = rules.resolve(Kind::Queue, "q").unwrap();
+    assert_eq!((settings.max_messages, settings.drops_oldest), (Some(100), false), "the rule still rejects");
+    assert_eq!(settings.ready_bounds, Some(ReadyBounds { messages: 7, bytes: u64::MAX }));
+
+    let of_member = rules.current().with_file_rules(Vec::new()).resolve(Kind::Queue, "q").unwrap();
+    assert_eq!((of_member.max_messages, of_member.ready_bounds), (None, settings.ready_bounds));
+}
+
+#[test]
+fn a_declaration_keeps_the_set_of_rules_and_the_settings_of_other_queues() {
+    let rules = queues(&[(">", json!({"maxAge": "10s"}))]);
+    let mut node = Declarations::new(rules.clone());
+    node.declare("kept", &json!({"forwards": true}));
+    let set = rules.current();
+    let kept = rules.resolve(Kind::Queue, "kept").unwrap();
+
+    node.declare("q", &json!({}));
+
+    assert!(Arc::ptr_eq(&set, &rules.current()));
+    assert!(Arc::ptr_eq(&kept, &rules.resolve(Kind::Queue, "kept").unwrap()));
+
+    rules.set_file_rules(Vec::new());
+    assert_eq!(rules.resolve(Kind::Queue, "kept").map(|it| (it.max_age, it.forwards)), Some((None, true)));
+}
+
+#[test]
+fn a_snapshot_replaces_all_arguments_and_unreadable_ones_stop_their_queue() {
+    let mut node = Declarations::new(Rules::default());
+    node.declare("q", &json!({"maxAgeMs": "soon"}));
+    assert!(node.rules.check(Kind::Queue, "q").is_err() && node.rules.check(Kind::Queue, "other").is_ok());
+
+    let restored = Rules::default();
+    restored.declared().update_all(&node.state);
+    assert!(restored.check(Kind::Queue, "q").is_err());
+
+    restored.declared().update_all(&kubemq_broker::State::default());
+    assert!(restored.is_empty() && restored.check(Kind::Queue, "q").is_ok());
+}
+
+#[test]
+fn declared_priorities_map_what_was_sent() {
+    let sent = [None, Some(4), Some(5), Some(255)];
+
+    assert_eq!(sent.map(|sent| Priorities::Two.level(sent)), [0, 0, 1, 1]);
+    assert_eq!(sent.map(|sent| Priorities::UpTo(4).level(sent)), [0, 4, 4, 4]);
+    assert_eq!(sent.map(|sent| Priorities::UpTo(255).level(sent)), [0, 4, 5, 127]);
 }

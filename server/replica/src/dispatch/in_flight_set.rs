@@ -7,6 +7,9 @@ use std::collections::BTreeMap;
 /// Stands for the node of a leased message, which stays in flight whatever happens to its consumer.
 pub(super) const LEASED: u64 = u64::MAX;
 
+/// Stands for the node of a message that the leader is about to remove, because it has expired or must make way.
+pub(super) const WITHHELD: u64 = u64::MAX - 1;
+
 /// The messages of one channel that are in flight, by the node of their consumer.
 #[derive(Default)]
 pub(super) struct InFlightSet {

@@ -27,6 +27,7 @@ mod pace;
 pub(crate) mod pauses;
 mod polls;
 pub(crate) mod queue;
+mod removals;
 mod reserve;
 mod signals;
 pub(crate) mod subscriptions;
@@ -61,6 +62,8 @@ pub(crate) use self::polls::Poll;
 pub use self::polls::{LeaderPoll, PollRequest};
 use self::queue::ChannelDispatch;
 pub use self::queue::{CopyMetadata, Reserved};
+use self::removals::Removals;
+pub use self::removals::{DueRemovals, Removal};
 use self::signals::SignalsByName;
 pub(crate) use self::subscriptions::ReceivedEvents;
 use self::subscriptions::SubscriptionTable;
@@ -107,6 +110,8 @@ struct Dispatcher {
     controls: Controls,
     /// The queues that need a turn at a certain time.
     wakeups: Wakeups,
+    /// The messages that must leave declared queues.
+    removals: Removals,
     /// The subscriptions to stored events.
     subscriptions: SubscriptionTable,
     fetches: WaitingFetches,
@@ -528,6 +533,7 @@ impl Dispatcher {
     /// Stops delivering because this node is no longer the leader, and wakes every waiting poll.
     fn stop_delivering(&mut self) {
         self.in_flight.close();
+        self.abandon_removals();
         self.drops.set_leader(false);
         for channel in self.channels.values_mut() {
             channel.lists = None;
@@ -595,6 +601,7 @@ impl Dispatcher {
     /// Forgets a deleted channel. Its polls continue with the next channel of the same name.
     fn deleted(&mut self, id: ChannelId) {
         self.fetches.wake(id);
+        self.removals.first_droppable.remove(&id);
         let Some(mut dispatch) = self.channels.remove(&id) else { return };
         self.in_flight.release(dispatch.in_flight.len());
         self.in_flight.forget(id);

@@ -175,8 +175,13 @@ impl Drop for Poll {
 }
 
 impl Core {
-    /// Assigns the ready messages of a channel to its waiting polls.
+    /// Assigns the ready messages of a channel to its waiting polls, and withholds those that then exceed its bounds.
     pub(super) fn serve(&mut self, id: ChannelId) {
+        self.serve_polls(id);
+        self.enforce_ready_bounds(id);
+    }
+
+    fn serve_polls(&mut self, id: ChannelId) {
         let Some(channel) = self.state.channel_by_id(id) else { return };
         if channel.kind() != Kind::Queue {
             self.wake_subscribers(id);

@@ -119,11 +119,11 @@ impl Reserved {
         Self { channel, sequence, entry, part, bytes, receive_count, may_be_redelivered: false, copy }
     }
 
-    /// Returns the item that moves this expired message to a dead-letter queue, where it does not expire again.
-    pub fn to_dead_letter(&self) -> MoveItem {
+    /// Returns the item that moves this message to a dead-letter queue, where it does not expire.
+    pub fn to_dead_letter(&self, cause: Cause) -> MoveItem {
         let stored =
             Stored { entry: self.entry, part: self.part, bytes: u32::try_from(self.bytes).unwrap_or(u32::MAX) };
-        let arrival = Some(Arrival::DeadLetter(Death { cause: Cause::Expired, attempts: self.receive_count }));
+        let arrival = Some(Arrival::DeadLetter(Death { cause, attempts: self.receive_count }));
         MoveItem {
             sequence: self.sequence,
             receive_count: 0,
@@ -158,6 +158,16 @@ impl ChannelDispatch {
     #[inline]
     pub(super) fn ready_count(&self, channel: &Channel) -> u64 {
         channel.waiting().saturating_sub(self.in_flight.len() as u64)
+    }
+
+    /// Returns a sequence below which every unsettled message is in flight or unreadable.
+    pub(super) fn first_possibly_ready(&self) -> u64 {
+        if self.lists.is_some() || !self.backoffs.is_empty() {
+            return 0;
+        }
+
+        let skipped = self.released.first().into_iter().chain(self.oversized.keys().next());
+        skipped.copied().fold(self.cursor, u64::min)
     }
 
     /// Starts again at the head of the queue.

@@ -6,7 +6,8 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use kubemq_broker::{
-    Applied, BatchOutcome, BatchResponse, BatchView, Channel, Documents, Kind, Operation, ReferencedRange, State,
+    Applied, BatchOutcome, BatchResponse, BatchView, Channel, Documents, Effect, Kind, Operation, ReferencedRange,
+    State,
 };
 use kubemq_policy::quotas::ClientQuotas;
 use kubemq_policy::rules::Rules;
@@ -38,6 +39,14 @@ pub(super) struct Machine {
 }
 
 impl Machine {
+    fn observe_arguments(&self, state: &State, effects: &[Effect]) {
+        for effect in effects {
+            if let Effect::DocumentsChanged { channel } | Effect::Deleted { channel } = effect {
+                self.rules.declared().update(state, *channel);
+            }
+        }
+    }
+
     fn observe(&self, state: &State) {
         self.memory.update(state);
         if !state.documents().is_unchanged_since(&self.documents.borrow()) {
@@ -121,6 +130,7 @@ impl StateMachine for Machine {
 
             // The index and the rules see the new state before any poll does.
             self.feed.apply_effects(&effects);
+            self.observe_arguments(state, &effects);
             self.observe(state);
             effects
         });
@@ -155,6 +165,7 @@ impl StateMachine for Machine {
     fn restore(&mut self, restorer: Box<dyn Restorer>) -> Result<(), RestoreError> {
         let read: StateRestorer = restorer.downcast()?;
         let state = read.0.finish().map_err(unreadable)?;
+        self.rules.declared().update_all(&state);
         self.observe(&state);
         self.shared_state.restore(state);
         if let Some(outbox) = self.outbox.get().and_then(Weak::upgrade) {

@@ -11,6 +11,8 @@ pub mod bindings;
 mod claims;
 mod clients;
 mod consumers;
+#[cfg(test)]
+mod declared;
 pub mod disks;
 #[cfg(test)]
 mod elections;

@@ -228,6 +228,7 @@ impl Model {
             | Operation::Cancel { .. }
             | Operation::ForgetKeys
             | Operation::Drop { reason: DropReason::Overflow | DropReason::Canceled, .. } => Feature::Rules.level(),
+            Operation::Drop { reason: DropReason::Rejected, .. } => Feature::Topology.level(),
             Operation::Move { to: (Kind::Queue | Kind::EventsStore, _), mode, items, .. } => match mode {
                 _ if items.iter().filter_map(|item| item.arrival).any(|it| jobs::full_key(it.order()).is_some()) => {
                     Feature::Jobs.level()

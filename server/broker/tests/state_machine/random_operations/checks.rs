@@ -35,6 +35,7 @@ pub(super) fn check_applied(applied: &Applied, outcomes: &[BatchOutcome], change
                 seen.jobs.push(effect.clone())
             }
             Effect::TimerSet { .. }
+            | Effect::Expiring { .. }
             | Effect::CursorReset { .. }
             | Effect::GroupRewound { .. }
             | Effect::Sealed { .. }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kubemq_broker::{Arrival, Cause, Death, Kind, MoveItem, PublishOptions};
+use kubemq_broker::{Cause, Death, Kind, MoveItem, PublishOptions};
 use kubemq_formats::names::default_dead_letter_queue;
 use kubemq_formats::{Enqueue, Message, Policy};
 use kubemq_policy::rules::Settings;
@@ -119,25 +119,18 @@ impl Arrivals {
     ) -> Verdict {
         let attempts = message.receive_count;
         let limit = policy.max_receive_count.min(settings.and_then(|it| it.max_receive_count).unwrap_or(u32::MAX));
-        if policy.is_cleared || attempts < limit {
+        let forwards = settings.is_some_and(|it| it.forwards);
+        if (policy.is_cleared && !forwards) || attempts < limit {
             return Verdict::Retry;
         }
 
-        let item = |cause, expires_at| MoveItem {
-            sequence: message.sequence,
-            receive_count: 0,
-            expires_at,
-            stored: Some(message.stored),
-            arrival: Some(Arrival::DeadLetter(Death { cause, attempts })),
-            unique_key: None,
-        };
+        let item = |cause, expires_at| MoveItem { expires_at, ..message.to_dead_letter(cause) };
         if message.expires_at != 0 && message.expires_at < now {
             return Verdict::Expired(item(Cause::Expired, 0));
         }
 
-        let named = policy.max_receive_queue.as_ref().or(settings.and_then(|it| it.dead_letter_queue.as_ref()));
-        let to = match named {
-            Some(named) => Arc::clone(named),
+        let to = match policy.dead_letter_queue(queue, settings) {
+            Some(named) => named,
             None if settings.and_then(|it| it.drops_at_receive_limit).unwrap_or(self.0.is_strict) => {
                 return Verdict::Discard;
             }
@@ -158,14 +151,16 @@ impl Arrivals {
         }
 
         // In KubeMQ a dead letter keeps the expiration that its sender asked for.
-        let keeps_expiration =
-            self.0.is_strict && policy.expiration_seconds > 0 && settings.is_none_or(|it| it.max_age.is_none());
+        let keeps_expiration = self.0.is_strict
+            && !forwards
+            && policy.expiration_seconds > 0
+            && settings.is_none_or(|it| it.max_age.is_none());
         let cause = if attempts == limit { Cause::ReceiveLimit } else { Cause::OverLimit };
         Verdict::DeadLetter(to, item(cause, if keeps_expiration { message.expires_at } else { 0 }))
     }
 
     /// Returns whether the queue exists, or the limit on channels allows it to be created.
-    fn can_store_in(&self, queue: &str) -> bool {
+    pub(crate) fn can_store_in(&self, queue: &str) -> bool {
         self.0.state.read_local(|state| {
             state.channel(Kind::Queue, queue).is_some() || state.channel_count() < state.limits().channels
         })

@@ -1,6 +1,7 @@
 //! Unacknowledged messages that a consumer holds, and how they are settled.
 
 mod leased;
+mod reject;
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
@@ -264,12 +265,11 @@ impl Held {
         self.unsettled.sequences()
     }
 
-    /// Returns whether the sender or a rule names a dead-letter queue for an unsettled message.
+    /// Returns whether the arguments, the sender or a rule name a dead-letter queue for an unsettled message.
     pub(super) fn has_dead_letter_queue(&self, sequence: u64) -> bool {
-        let has_rule = self.settings().is_some_and(|settings| settings.dead_letter_queue.is_some());
+        let settings = self.settings();
         let has_queue = |message: &Unsettled| {
-            let policy = self.policies.of(message);
-            !policy.is_cleared && (has_rule || policy.max_receive_queue.is_some())
+            self.policies.of(message).dead_letter_queue(&self.channel, settings.as_deref()).is_some()
         };
 
         self.unsettled.get(sequence).is_some_and(has_queue)
@@ -384,9 +384,20 @@ impl Held {
         self.spans.settle(sequences, "abandon");
         self.update_holder();
 
-        let failures = match self.backoff(settings.as_deref()) {
+        let failures = self.failures(channel, &retry, settings.as_deref());
+        self.submit_and_release(channel, failures, final_operations)
+    }
+
+    /// Returns the operations that count a failed delivery of `retry` and leave those messages in their positions.
+    fn failures(
+        &self,
+        channel: ChannelId,
+        retry: &[Unsettled],
+        settings: Option<&Settings>,
+    ) -> Vec<(Operation, Sequences)> {
+        match self.backoff(settings) {
             // A deferral is not counted again if the end of the lease has counted it.
-            backoff if backoff.is_some() || self.is_leased() => self.deferrals(channel, &retry, backoff),
+            backoff if backoff.is_some() || self.is_leased() => self.deferrals(channel, retry, backoff),
             _ => {
                 let pieces = retry.iter().map(|message| message.sequence).collect::<Sequences>().split().into_iter();
                 let fail = |sequences: Sequences| {
@@ -394,8 +405,7 @@ impl Held {
                 };
                 pieces.filter(|sequences| !sequences.is_empty()).map(fail).collect()
             }
-        };
-        self.submit_and_release(channel, failures, final_operations)
+        }
     }
 
     /// Makes the messages, their keys or their queue wait. They keep their positions, and the delivery is not counted.

@@ -7,7 +7,8 @@ use kubemq_runtime::sync::Notify;
 use parking_lot::Mutex;
 use tokio::sync::futures::OwnedNotified;
 
-use crate::dispatch::{Bounds, Core, MessageSizes, Overflow, Poll, PollRequest, Reserved};
+use crate::dispatch::in_flight_set::WITHHELD;
+use crate::dispatch::{Bounds, Core, DueRemovals, MessageSizes, Overflow, Poll, PollRequest, Removal, Reserved};
 
 /// A handle for the operations on queues. A `gateway` is the id of the node that a consumer is connected to.
 pub struct Queues<'a>(pub(super) &'a Arc<Mutex<Core>>);
@@ -228,6 +229,30 @@ impl Queues<'_> {
         sizes: &MessageSizes,
     ) -> Overflow {
         self.0.lock().reserve_overflow(gateway, channel, bounds, from, sizes)
+    }
+
+    /// Lets the leader withhold the messages that must leave declared queues, until it stops leading or
+    /// [`Self::stop_removing`] is called. Returns the signal for a removal that is due earlier than was known.
+    pub fn start_removing(&self) -> Arc<Notify> {
+        let mut core = self.0.lock();
+        core.start_removing();
+        Arc::clone(&core.dispatch.removals.signal)
+    }
+
+    /// Stops withholding messages, and releases those that were not taken.
+    pub fn stop_removing(&self) {
+        self.0.lock().stop_removing();
+    }
+
+    /// Takes the removals that are due at `now`, each of which the caller must [end](Self::end_removal). Returns `None`
+    /// if they have stopped.
+    pub fn take_removals(&self, now: u64) -> Option<DueRemovals> {
+        self.0.lock().take_removals(now)
+    }
+
+    /// Makes the messages of a removal ready again, as far as they are still in their queue.
+    pub fn end_removal(&self, removal: &Removal) {
+        self.0.lock().release_undelivered(WITHHELD, removal.channel, removal.sequences.iter());
     }
 
     /// Returns the signal for a new timer that is due before all others.

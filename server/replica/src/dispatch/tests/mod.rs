@@ -1,5 +1,6 @@
 //! Tests of delivery by key and by priority, of backoffs, and of the choice of overflowing messages.
 
+mod declared;
 mod jobs;
 
 use std::cmp::Reverse;

@@ -52,6 +52,7 @@ impl IndexFeed {
                 | Effect::LeasesBegan { .. }
                 | Effect::LeasesEnded { .. }
                 | Effect::WaitsEnded { .. }
+                | Effect::Expiring { .. }
                 | Effect::TimerSet { .. } => {
                     continue;
                 }

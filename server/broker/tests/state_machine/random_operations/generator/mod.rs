@@ -252,7 +252,7 @@ impl Generator<'_> {
             2 => self.random_move(),
             3 => {
                 let channel = self.channel();
-                let reason = *self.random.pick(&DropReason::ALL[..if self.shape.has_rules { 6 } else { 4 }]);
+                let reason = *self.random.pick(&DropReason::ALL[..if self.shape.has_rules { 7 } else { 4 }]);
                 Operation::Drop { channel, sequences: self.sequences(channel), reason }
             }
             4 => {
