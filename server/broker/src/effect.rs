@@ -135,6 +135,17 @@ pub enum Outcome {
         /// When that message was accepted, in nanoseconds.
         time: u64,
     },
+    /// A `Route` was applied. Queues that do not exist are in none of the counts.
+    Routed {
+        /// Number of queues that stored or delayed the message, or have a duplicate of it.
+        stored: u16,
+        /// Number of those that have a duplicate.
+        duplicates: u16,
+        /// Number of queues that were at a bound, for all messages or for the key.
+        full: u16,
+        /// Has a bit for each of the first 64 queues that got no new message, starting with the lowest bit.
+        unchanged: u64,
+    },
     /// An `Ack`, `Drop` or `Cancel` was applied.
     Settled {
         /// Number of messages settled, excluding those that were already gone.

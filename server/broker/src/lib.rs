@@ -80,9 +80,10 @@ pub use name::{AUDIT_CHANNEL, ChannelId, Kind, Name, NameError};
 pub use objects::{OBJECT_FOLDER, ObjectId, PackObject, RetiredObject, UnusedObjects};
 pub use operation::{
     AddPack, Append, BatchCodec, BatchId, Condition, CopyRecords, Deferral, DropReason, Freed, JobOperation,
-    KafkaOperation, LeaseGuard, MoveItem, MoveMode, NewPack, Offload, OffsetSender, Operation, PACK_PART_HEADER,
-    PackOperation, PackShare, ProducerEpoch, ReplacePacks, RequestOrigin, SetCursor, SetQuota, SetTopic, SplitSpan,
-    Step, TransactionOperation, WaitScope, put_publish_header,
+    KafkaOperation, LeaseGuard, LoggedMessage, MoveItem, MoveMode, NewPack, Offload, OffsetSender, Operation,
+    PACK_PART_HEADER, PackOperation, PackShare, ProducerEpoch, ReplacePacks, RequestOrigin, RouteHeader, SetCursor,
+    SetQuota, SetTopic, SplitSpan, Step, Target, Targets, TransactionOperation, WaitScope, put_publish_header,
+    put_route_header,
 };
 pub use options::{
     Arrival, ArrivalParts, Cause, Death, Dedup, DeliveryOrder, KeyHash, PublishOptions, QueueKey, RecordOptions, Unique,

@@ -38,8 +38,11 @@ pub const MAX_CURSORS_PER_CHANNEL: usize = 100_000;
 /// Max number of steps in one `Chain`.
 pub const MAX_CHAIN_STEPS: usize = 64;
 
-/// Max number of publishes that one `AllOrNone` makes atomic.
+/// Max number of publishes or routes that one `AllOrNone` makes atomic.
 pub const MAX_ATOMIC_PUBLISHES: u16 = 64;
+
+/// Max number of queues in one `Route`.
+pub const MAX_ROUTE_TARGETS: usize = 10_000;
 
 /// The highest priority of a message. The lowest, and the default, is 0.
 pub const MAX_PRIORITY: u8 = 127;

@@ -10,6 +10,12 @@ const DIGEST_BYTES: usize = 16;
 /// The end of the name of a return queue. Clients cannot use a queue whose name has an empty segment.
 const RETURN_QUEUE_SUFFIX: &str = "..redrive";
 
+/// The start of the names of the queues that clients cannot create.
+const RESERVED_PREFIX: &str = "amq.";
+
+/// The start of the name that the broker chooses for a queue that is declared without one.
+pub const SERVER_NAMED_PREFIX: &str = "amq.gen-";
+
 /// The end of the name of a forward queue, which has an empty segment too.
 const FORWARD_QUEUE_SUFFIX: &str = "..forward";
 
@@ -42,6 +48,19 @@ pub fn forward_queue(queue: &str) -> String {
 #[inline]
 pub fn is_forward_queue(queue: &str) -> bool {
     queue.ends_with(FORWARD_QUEUE_SUFFIX)
+}
+
+/// Returns whether only the broker creates a queue of this name.
+#[must_use]
+#[inline]
+pub fn is_reserved_queue(queue: &str) -> bool {
+    queue.starts_with(RESERVED_PREFIX)
+}
+
+/// Returns whether the broker chose a queue's name at random. A prefix of whole segments may precede that part.
+#[must_use]
+pub fn is_server_named_queue(queue: &str) -> bool {
+    queue.match_indices(SERVER_NAMED_PREFIX).any(|(start, _)| start == 0 || queue[..start].ends_with('.'))
 }
 
 /// Returns the queue that keeps the dead letters of `queue`, unless their sender or a rule names another.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{Channel, ChannelId, Kind, Name, Operation, OperationError, Outcome, State, Totals};
+use kubemq_broker::{Channel, ChannelId, Feature, Kind, Name, Operation, OperationError, Outcome, State, Totals};
 use kubemq_formats::names::is_return_queue;
 use kubemq_policy::access::Action;
 use kubemq_proto::validate::has_empty_token;
@@ -224,6 +224,12 @@ impl ChannelAdmin<'_> {
     fn writable(self, client: &str, kind: Kind, name: &str) -> Result<Name, Error> {
         let channel = channel_name(kind, name)?;
         self.session.check(client, kind, name, Action::Write)?;
+
+        match kind {
+            Kind::Queue => self.session.check_may_create(name)?,
+            Kind::Exchange if !self.directory.state.supports(Feature::Topology) => return Err(Error::NeedsUpgrade),
+            _ => {}
+        }
         Ok(channel)
     }
 

@@ -155,6 +155,15 @@ pub enum Error {
     /// A rule in a configuration file has this setting, which some members of the cluster do not know.
     #[error("the queue's rule has {0}, which needs the new version on every node; finalize the upgrade, or remove it")]
     RuleNeedsUpgrade(&'static str),
+    /// A member may not know exchanges and routed messages yet.
+    #[error("exchanges need the new version on every node; finalize the upgrade")]
+    NeedsUpgrade,
+    /// The queue does not exist, and only the broker creates queues of such names.
+    #[error("the queue does not exist, and names that start with `amq.` are reserved; use another name")]
+    ReservedQueue,
+    /// A routed message has more than this many queues, or its delay needs more than this many copies of its body.
+    #[error("the message is routed to more than {0} queues")]
+    TooManyQueues(usize),
     /// A tag to which a rule gives a meaning has a malformed value. The text names the tag and the rule.
     #[error("{0}")]
     InvalidTag(String),

@@ -55,7 +55,10 @@ impl From<Error> for Rejection {
             }
             Error::LargerThanQueue(max) => Self::LargerThanQueue(max),
             Error::TooManyKeys => Self::TooManyKeys,
-            error @ Error::RuleNeedsUpgrade(_) => Self::InvalidTag(error.to_string()),
+            error @ (Error::RuleNeedsUpgrade(_)
+            | Error::NeedsUpgrade
+            | Error::ReservedQueue
+            | Error::TooManyQueues(_)) => Self::InvalidTag(error.to_string()),
             Error::InvalidTag(problem) => Self::InvalidTag(problem),
             Error::Route(error) => Self::Route(error.to_string()),
             Error::AlreadySettled | Error::ChannelReplaced => Self::NothingToAck,

@@ -275,6 +275,13 @@ impl PendingSends {
         Some(run.row.names())
     }
 
+    /// Counts all messages as stored at `time`.
+    pub fn count_all(self, time: UnixNanos) {
+        for Run { row, messages, bytes, .. } in self.0 {
+            row.add(messages as u64, bytes as u64, time);
+        }
+    }
+
     /// Counts the messages that were stored according to `outcomes`. If only part of a run was stored, its bytes are
     /// prorated. `offset` converts their cluster time to wall-clock time.
     pub fn count_stored(&mut self, outcomes: &[Outcome], offset: ClockOffset) {

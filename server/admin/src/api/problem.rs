@@ -180,7 +180,7 @@ impl From<Error> for Problem {
                 let detail = format!("you lack the right `{}` on {channel}: ask an admin to grant it", action.name());
                 Self::new(StatusCode::FORBIDDEN, detail)
             }
-            Error::IsMirror | Error::ChannelReplaced | Error::RuleNeedsUpgrade(_) => {
+            Error::IsMirror | Error::ChannelReplaced | Error::RuleNeedsUpgrade(_) | Error::NeedsUpgrade => {
                 Self::new(StatusCode::CONFLICT, text)
             }
             Error::CredentialsExpired => Self::new(StatusCode::UNAUTHORIZED, text),
@@ -204,7 +204,7 @@ impl From<Error> for Problem {
             | Error::StoredChannel
             | Error::Destination => Self::invalid("name", format!("{text}: {NAME_RULES}")),
             Error::NameTooLong(invalid, _) if *invalid == Error::GroupName => Self::invalid("group", text),
-            Error::IsPartition | Error::NameTooLong(..) => Self::invalid("name", text),
+            Error::IsPartition | Error::ReservedQueue | Error::NameTooLong(..) => Self::invalid("name", text),
             Error::GroupName => Self::invalid("group", text),
             Error::EmptyMessage | Error::MessageTooLarge | Error::LargerThanQueue(_) => Self::invalid("/body", text),
             Error::InvalidTag(_) => Self::invalid("/tags", text),

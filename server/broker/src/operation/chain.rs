@@ -1,7 +1,7 @@
 //! Chains: several operations and guards that take up one part of an entry, so that nothing can come between them.
 //!
-//! Bodies and channels are identified by entry and part. A chain therefore holds at most one publish, and creates at
-//! most one channel.
+//! Bodies and channels are identified by entry and part. A chain therefore holds at most one publish or route, and
+//! creates at most one channel.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -104,7 +104,8 @@ pub(crate) fn encode(steps: &[Step], out: &mut BytesMut) {
 pub(crate) fn decode(from: &mut Bytes) -> Result<Vec<Step>, DecodeError> {
     let count = take_count(from, MAX_CHAIN_STEPS)?;
     let steps = (0..count).map(|_| decode_step(from)).collect::<Result<Vec<Step>, DecodeError>>()?;
-    let publishes = steps.iter().filter(|step| matches!(step, Step::Run(Operation::Publish { .. })));
+    let publishes =
+        steps.iter().filter(|step| matches!(step, Step::Run(Operation::Publish { .. } | Operation::Route { .. })));
     if publishes.count() > 1 { Err(DecodeError::Chain) } else { Ok(steps) }
 }
 

@@ -91,8 +91,9 @@ pub(super) const REWIND_CURSOR: u8 = 56;
 pub(super) const SET_SOURCE_STARTS: u8 = 57;
 pub(super) const JOB: u8 = 58;
 pub(super) const PUT_DOCUMENTS: u8 = 62;
+pub(super) const ROUTE: u8 = 63;
 /// The highest code.
-pub(super) const LAST_CODE: u8 = PUT_DOCUMENTS;
+pub(super) const LAST_CODE: u8 = ROUTE;
 
 /// Returns the latest format version of an operation.
 pub(super) fn latest_version(code: u8) -> u8 {

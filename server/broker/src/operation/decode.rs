@@ -10,13 +10,13 @@ use super::codes::{
     FORGET_OBJECTS, FORGET_TRANSACTIONS, IN_ORDER, INIT_TRANSACTIONS, JOB, LAST_CODE, LIMIT_CHANNELS, MOVE,
     MOVE_ARRIVALS_VERSION, MOVE_CURSOR, MOVE_CURSOR_VERSION, MOVE_KEYS_VERSION, MOVE_VERSION, OFFLOAD, OPEN_CURSOR,
     PACK_PART, PUBLISH, PUBLISH_VERSION, PURGE, PUT, PUT_DOCUMENTS, RAISE, RECORD_START, REJECT, RELEASE,
-    RELEASE_VERSION, REMOVE_STALE_CURSORS, REPLACE_PACKS, RESET_CURSOR, RESUME_CURSOR, REWIND_CURSOR, SET_GROUP,
+    RELEASE_VERSION, REMOVE_STALE_CURSORS, REPLACE_PACKS, RESET_CURSOR, RESUME_CURSOR, REWIND_CURSOR, ROUTE, SET_GROUP,
     SET_QUOTA, SET_SOURCE_STARTS, SET_TOPIC, SKIP_SEQUENCES, SPLIT_SPAN, TRIM, TRIM_AFTER_SPLIT, latest_version,
 };
 use super::documents::take_documents;
 use super::{
-    Deferral, DropReason, JobOperation, KafkaOperation, MoveItem, MoveMode, Operation, PackOperation, SetQuota,
-    TransactionOperation,
+    Deferral, DropReason, JobOperation, KafkaOperation, LoggedMessage, MoveItem, MoveMode, Operation, PackOperation,
+    SetQuota, TransactionOperation, route,
 };
 use crate::codec::{
     DecodeError, take_byte, take_bytes, take_count, take_number, take_number_u16, take_number_u32, take_optional,
@@ -40,7 +40,7 @@ impl Operation {
     pub fn check_supported(bytes: &[u8]) -> Result<(), DecodeError> {
         use DecodeError::{UnknownCode, UnknownLevel, UnknownVersion};
         match *bytes {
-            [code, version, ..] if code < RAISE || code == PACK_PART => check_header(code, version),
+            [code, version, ..] if code < RAISE || code == PACK_PART || code == ROUTE => check_header(code, version),
             _ => match Self::decode(&Bytes::copy_from_slice(bytes)) {
                 Err(error @ (UnknownCode(_) | UnknownVersion { .. } | UnknownLevel(_))) => Err(error),
                 _ => Ok(()),
@@ -65,13 +65,25 @@ impl Operation {
         }
     }
 
-    /// Decodes a part of an entry and returns its [`Operation::Publish`], which may be a step of a chain.
-    pub fn decode_message(bytes: &Bytes) -> Result<Option<Self>, DecodeError> {
-        let is_publish = |operation: &Self| matches!(operation, Self::Publish { .. });
+    /// Decodes a part of an entry and returns the message of its publish or route, which may be a step of a chain.
+    pub fn decode_message(bytes: &Bytes) -> Result<Option<LoggedMessage>, DecodeError> {
         Ok(match Self::decode(bytes)? {
-            Self::Chain { steps } => steps.into_iter().filter_map(Step::into_operation).find(is_publish),
-            operation => Some(operation).filter(is_publish),
+            Self::Chain { steps } => steps.into_iter().filter_map(Step::into_operation).find_map(Self::into_message),
+            operation => operation.into_message(),
         })
+    }
+
+    #[inline]
+    fn into_message(self) -> Option<LoggedMessage> {
+        match self {
+            Self::Publish { channel, expiration_ms, message, .. } => {
+                Some(LoggedMessage { channel: Some(channel), expiration_ms, message })
+            }
+            Self::Route { header, message, .. } => {
+                Some(LoggedMessage { channel: None, expiration_ms: header.expiration_ms, message })
+            }
+            _ => None,
+        }
     }
 
     /// Decodes an operation. The name and the message are slices of `bytes`.
@@ -88,19 +100,14 @@ impl Operation {
                 let options = if version < PUBLISH_VERSION { None } else { Some(take_options(&mut rest, version)?) };
                 return Ok(Self::Publish { kind, channel, delay_ms, expiration_ms, options, message: rest });
             }
+            ROUTE => return route::decode(rest),
             ACK => Self::Ack { channel: take_id(&mut rest)?, sequences: Sequences::decode(&mut rest)? },
             MOVE => decode_move(&mut rest, version)?,
             DROP => decode_drop(&mut rest, version)?,
             RELEASE => Self::Release { timers: take_timers(&mut rest, version)? },
             END_DELAYS => decode_end_delays(&mut rest)?,
-            CREATE => {
-                let (kind, channel) = take_channel(&mut rest)?;
-                Self::Create { kind, channel }
-            }
-            DELETE => {
-                let (kind, channel) = take_channel(&mut rest)?;
-                Self::Delete { kind, channel }
-            }
+            CREATE => take_channel(&mut rest).map(|(kind, channel)| Self::Create { kind, channel })?,
+            DELETE => take_channel(&mut rest).map(|(kind, channel)| Self::Delete { kind, channel })?,
             PURGE => decode_purge(&mut rest)?,
             DELETE_IF_IDLE => {
                 Self::DeleteIfIdle { channel: take_id(&mut rest)?, last_activity: take_number(&mut rest)? }

@@ -10,7 +10,7 @@ use super::codes::{
     REWIND_CURSOR, SET_QUOTA, SKIP_SEQUENCES, TICK, TRIM, VERSION, latest_version,
 };
 use super::documents::put_documents;
-use super::{Deferral, DropReason, MoveItem, MoveMode, Operation, Step, chain};
+use super::{Deferral, DropReason, MoveItem, MoveMode, Operation, Step, chain, route};
 use crate::codec::{put_number, put_optional};
 use crate::cursors::{Start, SubscriberKey};
 use crate::name::{ChannelId, Kind, Name};
@@ -52,6 +52,7 @@ impl Operation {
                 put_publish_header(out, *kind, channel, *delay_ms, *expiration_ms, options.as_deref());
                 out.put_slice(message);
             }
+            Self::Route { header, targets, message } => route::encode(out, header, targets, message),
             Self::Ack { channel, sequences } => put_sequences(out, ACK, *channel, sequences),
             Self::Move { from, to: (kind, name), mode, items } => put_move(out, *from, *kind, name, *mode, items),
             Self::Drop { channel, sequences, reason } => put_drop(out, *channel, sequences, *reason),

@@ -11,6 +11,7 @@ mod mirror;
 mod pack;
 mod quota;
 mod reject;
+mod route;
 #[cfg(test)]
 mod tests;
 mod transaction;
@@ -30,6 +31,7 @@ pub use self::pack::{
     AddPack, Freed, NewPack, Offload, PACK_PART_HEADER, PackOperation, PackShare, ReplacePacks, SplitSpan,
 };
 pub use self::quota::SetQuota;
+pub use self::route::{RouteHeader, Target, Targets, put_route_header};
 pub use self::transaction::{OffsetSender, ProducerEpoch, RequestOrigin, TransactionOperation};
 use crate::cursors::{Start, StartRequest, SubscriberKey};
 use crate::name::{ChannelId, Kind, Name};
@@ -127,6 +129,17 @@ pub struct Deferral {
     pub delay_ms: u64,
 }
 
+/// The message of an [`Operation::Publish`] or an [`Operation::Route`], as its readers need it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LoggedMessage {
+    /// The channel that it was published to. A route names none.
+    pub channel: Option<Name>,
+    /// Its TTL in milliseconds, wherever it is not a copy; 0 means that it never expires.
+    pub expiration_ms: u64,
+    /// The encoded message.
+    pub message: Bytes,
+}
+
 /// One change to the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
@@ -143,6 +156,16 @@ pub enum Operation {
         /// What the channel's rules require. Needs level 4.
         options: Option<Box<PublishOptions>>,
         /// The encoded message. It stays in the log; the state records only its length.
+        message: Bytes,
+    },
+    /// Stores one message in each of several queues. It skips those that do not exist or are at a bound, and a quota rejects
+    /// it as a whole. Needs level 9.
+    Route {
+        /// What applies to all queues.
+        header: RouteHeader,
+        /// The queues.
+        targets: Targets,
+        /// The encoded message. It stays in the log, once for all queues.
         message: Bytes,
     },
     /// Settles messages. Messages that are already gone are ignored.
@@ -363,7 +386,8 @@ pub enum Operation {
     /// Frees the memory of some expired de-duplication keys. Needs level 4.
     ForgetKeys,
     /// Makes the publishes that follow it in the same batch atomic: if one of them would be rejected, this operation
-    /// and all of them are rejected for that reason. They must go to different channels. Needs level 4.
+    /// and all of them are rejected for that reason. They must go to different channels. Needs level 4. From
+    /// level 9, they may all be routes instead.
     AllOrNone {
         /// The number of those publishes.
         count: u16,
@@ -382,10 +406,10 @@ pub enum Operation {
     Pack(Box<PackOperation>),
     /// Sets or removes a quota. Existing channels and messages stay, even beyond it. Needs level 8.
     SetQuota(Box<SetQuota>),
-    /// Keeps the publishes that follow it in the same batch in order: once a quota or the bound of a key rejects one,
-    /// the later ones are rejected too, even if they would fit. Needs level 8.
+    /// Keeps the publishes and routes that follow it in the same batch in order: once a quota or the bound of a key
+    /// rejects one, the later ones are rejected too, even if they would fit. Needs level 8.
     InOrder {
-        /// The number of those publishes.
+        /// The number of those operations, including any [`Operation::AllOrNone`] among them.
         count: u16,
     },
     /// Stands in for consecutive operations of a batch that the leader found no disk space for. Each of them gets the

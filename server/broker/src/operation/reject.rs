@@ -7,7 +7,7 @@ use std::num::NonZeroU16;
 
 use bytes::Bytes;
 
-use super::codes::{ALL_OR_NONE, APPEND, CHAIN, COPY_RECORDS, IN_ORDER, PUBLISH};
+use super::codes::{ALL_OR_NONE, APPEND, CHAIN, COPY_RECORDS, IN_ORDER, PUBLISH, ROUTE};
 use super::{KafkaOperation, Operation};
 use crate::name::AUDIT_CHANNEL;
 
@@ -40,7 +40,7 @@ impl Operation {
 }
 
 fn is_send(bytes: &Bytes) -> bool {
-    if !matches!(bytes.first(), Some(&(PUBLISH | CHAIN | ALL_OR_NONE | IN_ORDER | APPEND | COPY_RECORDS))) {
+    if !matches!(bytes.first(), Some(&(PUBLISH | ROUTE | CHAIN | ALL_OR_NONE | IN_ORDER | APPEND | COPY_RECORDS))) {
         return false;
     }
 
@@ -51,7 +51,7 @@ fn is_send(bytes: &Bytes) -> bool {
         }
         _ => matches!(
             Operation::decode_message(bytes),
-            Ok(Some(Operation::Publish { channel, .. })) if channel.as_str() != AUDIT_CHANNEL
+            Ok(Some(message)) if message.channel.as_ref().is_none_or(|channel| channel.as_str() != AUDIT_CHANNEL)
         ),
     }
 }

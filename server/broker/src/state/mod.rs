@@ -1,5 +1,5 @@
 //! The replicated state, and the only way to change it: [`State::apply`]. The individual operations are implemented in
-//! `publish`, `queue`, `jobs`, `events_store`, `kafka`, `packs`, `chain`, `documents`, `quotas`, `clock`,
+//! `publish`, `route`, `queue`, `jobs`, `events_store`, `kafka`, `packs`, `chain`, `documents`, `quotas`, `clock`,
 //! `first_sequences` and [`crate::catalog`]. No other code changes the state.
 
 pub(crate) mod audit;
@@ -23,6 +23,7 @@ mod records;
 pub(crate) mod referenced;
 pub(crate) mod restore;
 mod resume;
+mod route;
 pub(crate) mod snapshot;
 mod snapshot_blocks;
 pub(crate) mod snapshot_format;
@@ -38,7 +39,6 @@ use self::events_store::Progress;
 use self::expiries::Expiries;
 use self::kafka::KafkaState;
 use self::memory::ChannelMemory;
-use self::publish::Incoming;
 use self::queue::Destination;
 use self::restore::SnapshotLoader;
 use self::snapshot::Snapshot;
@@ -213,7 +213,10 @@ impl State {
                 Ok(Operation::AllOrNone { count }) => match self.admit_all(count, following, context.time) {
                     Ok(()) => results.push(Outcome::Recorded),
                     Err(error) => {
-                        let rejected = 1 + following.len().min(count.into());
+                        let later = ordered_parts.saturating_sub(results.len() - extra_outcomes);
+                        let is_ordered =
+                            matches!(error, OperationError::Quota(_)) && self.documents.supports(Feature::Topology);
+                        let rejected = (1 + following.len().min(count.into())).max(if is_ordered { later } else { 0 });
                         results.extend(std::iter::repeat_n(Outcome::Rejected(error), rejected));
                     }
                 },
@@ -263,9 +266,8 @@ impl State {
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
         match operation {
-            Operation::Publish { .. } => {
-                self.publish(at, Incoming::of(&operation).ok_or(OperationError::Malformed)?, context)
-            }
+            Operation::Publish { .. } => self.publish(at, &operation, context),
+            Operation::Route { .. } => route::run(self, at, operation, context),
             Operation::Ack { channel, sequences } => Ok(self.ack(channel, &sequences, context)),
             Operation::Drop { channel, sequences, reason } => self.drop_messages(channel, &sequences, reason, context),
             Operation::Move { from, to: (kind, name), mode, items } => {

@@ -1,9 +1,11 @@
 //! Publishing: the checks that a message must pass, storing or delaying it, and releasing or canceling delayed ones.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::queue::Destination;
-use super::{ApplyContext, State, kafka};
+use super::{ApplyContext, State, kafka, route};
 use crate::channel::Channel;
 use crate::copies::MessageCopy;
 use crate::effect::{BlockKey, Effect, OperationError, Outcome};
@@ -11,35 +13,98 @@ use crate::keys::{HeldKey, Holder};
 use crate::levels::Feature;
 use crate::name::{ChannelId, Kind, Name};
 use crate::operation::{DropReason, Operation};
-use crate::options::{Arrival, DeliveryOrder, KeyHash, PublishOptions};
+use crate::options::{Arrival, Cause, DeliveryOrder, KeyHash, PublishOptions};
 use crate::quota_table::Growth;
 use crate::reference::Reference;
 use crate::timer::{Scheduled, Timer, TimerRef, after};
 use crate::timers::Released;
 
-/// The fields of an [`Operation::Publish`], with the size of the message in its place.
+/// How a message arrives in one channel, with its size in its place.
 #[derive(Clone, Copy)]
 pub(crate) struct Incoming<'a> {
-    pub(crate) to: Destination<'a>,
+    pub(crate) kind: Kind,
     pub(crate) delay_ms: u64,
     pub(crate) expiration_ms: u64,
+    /// Whether that TTL differs from the one that is read with the body.
+    pub(crate) has_own_expiration: bool,
     pub(crate) bytes: u32,
     pub(crate) options: Option<&'a PublishOptions>,
+    /// The queue that a dead letter died in, unless its tags say so.
+    pub(crate) died_in: Option<&'a Arc<str>>,
 }
 
 impl<'a> Incoming<'a> {
-    /// Returns `None` for any other operation.
-    pub(crate) fn of(operation: &'a Operation) -> Option<Self> {
+    /// Returns `None` for any operation but a publish.
+    pub(crate) fn of(operation: &'a Operation) -> Option<(Destination<'a>, Self)> {
         let Operation::Publish { kind, channel, delay_ms, expiration_ms, options, message } = operation else {
             return None;
         };
-        Some(Self {
-            to: Destination { kind: *kind, name: channel },
+
+        let incoming = Self {
+            kind: *kind,
             delay_ms: *delay_ms,
             expiration_ms: *expiration_ms,
+            has_own_expiration: false,
             bytes: u32::try_from(message.len()).unwrap_or(u32::MAX),
             options: options.as_deref(),
-        })
+            died_in: None,
+        };
+        Some((Destination { kind: *kind, name: channel }, incoming))
+    }
+
+    fn queue_options(self) -> Option<&'a PublishOptions> {
+        self.options.filter(|_| self.kind == Kind::Queue)
+    }
+
+    /// Makes the checks that the options ask for. For a duplicate, returns when the first message was stored.
+    pub(super) fn check_options(
+        self,
+        state: &State,
+        channel: Option<&Channel>,
+        time: u64,
+    ) -> Result<Option<u64>, OperationError> {
+        let Some(options) = self.options else { return Ok(None) };
+        state.documents.require(options.feature())?;
+        // A dead letter is exempt from de-duplication and from the queue's bounds.
+        if options.death.is_some() && self.kind == Kind::Queue {
+            return Ok(None);
+        }
+
+        let id = channel.map(Channel::id);
+        // A retry of a stored message succeeds even if the queue has filled up since.
+        let first = id.and_then(|id| state.keys.duplicate_of(id, options, time));
+        if first.is_some() || self.kind != Kind::Queue {
+            return Ok(first);
+        }
+
+        // A delayed message that this one replaces does not count against `max_messages`.
+        let replaced = id.zip(options.delay_key).and_then(|(id, key)| state.keys.delayed.find(id, key));
+        let others = channel.map_or(0, |channel| channel.waiting().saturating_add(channel.totals().delayed));
+        let others = others.saturating_sub(u64::from(replaced.is_some()));
+        let bytes = channel.map_or(0, Channel::waiting_bytes).saturating_add(u64::from(self.bytes));
+
+        let is_full =
+            options.max_messages.is_some_and(|max| others >= max) || options.max_bytes.is_some_and(|max| bytes > max);
+        if is_full {
+            return Err(OperationError::QueueFull);
+        }
+
+        let Some((key, max)) = options.order.full_key().zip(options.max_messages_per_key) else { return Ok(None) };
+        let replaces_own = replaced.is_some_and(|timer| state.keys.delayed.order(&timer).key() == Some(key));
+        let of_key = channel.map_or(0, |channel| channel.jobs.key(key).messages).saturating_sub(replaces_own.into());
+        if of_key >= max { Err(OperationError::KeyFull) } else { Ok(None) }
+    }
+
+    /// Returns the bytes that the message adds to the quotas of its channel, unless no quota can reject it.
+    #[inline]
+    pub(super) fn quota_bytes(self, state: &State, id: Option<ChannelId>) -> Option<u64> {
+        if state.quotas.is_empty() || self.queue_options().is_some_and(|options| options.death.is_some()) {
+            return None;
+        }
+
+        let delay_key = self.queue_options().and_then(|options| options.delay_key);
+        let replaced = id.zip(delay_key).and_then(|(id, key)| state.keys.delayed.find(id, key));
+        Some(self.bytes.saturating_sub(replaced.map_or(0, |timer| timer.scheduled.bytes)).into())
     }
 }
 
@@ -47,27 +112,43 @@ impl State {
     pub(crate) fn publish(
         &mut self,
         at: Reference,
-        message: Incoming<'_>,
+        operation: &Operation,
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
-        let Destination { kind, name } = message.to;
-        let time = context.time;
-        if let Some(first) = self.admit(message, time)? {
+        let (to, message) = Incoming::of(operation).ok_or(OperationError::Malformed)?;
+        if let Some(first) = self.admit(to, message, context.time)? {
             return Ok(Outcome::Duplicate { time: first });
         }
 
-        let existing = self.find(kind, name.as_str());
-        if let Some(growth) = self.growth_by(message, existing) {
-            self.quotas.check(&[growth])?;
+        let existing = self.find(to.kind, to.name.as_str());
+        if let Some(bytes) = message.quota_bytes(self, existing) {
+            self.quotas.check(&[self.growth(to, existing, bytes)])?;
         }
 
         let id = match existing {
             Some(id) => id,
-            None => self.find_or_create(at, kind, name, context)?,
+            None => self.find_or_create(at, to.kind, to.name, context)?,
         };
-        let queue_options = if kind == Kind::Queue { message.options } else { None };
+        self.store_admitted(at, id, message, context)
+    }
+
+    /// Stores or delays a message that has passed all checks.
+    #[inline]
+    pub(super) fn store_admitted(
+        &mut self,
+        at: Reference,
+        id: ChannelId,
+        message: Incoming<'_>,
+        context: &mut ApplyContext,
+    ) -> Result<Outcome, OperationError> {
+        let time = context.time;
+        let queue_options = message.queue_options();
         if let Some(death) = queue_options.and_then(|options| options.death) {
-            let copy = MessageCopy::new(at, message.bytes, time, Arrival::DeadLetter(death));
+            let copy = MessageCopy {
+                has_expired: message.died_in.is_some() && death.cause == Cause::Expired,
+                ..MessageCopy::new(at, message.bytes, time, Arrival::DeadLetter(death))
+                    .with_source(message.died_in.cloned())
+            };
             let sequence = self.store_copy(id, copy, |channel| channel.count_sent(u64::from(message.bytes)));
             context.mark_ready(id);
             return sequence.map(|sequence| Outcome::Stored { sequence, time }).ok_or(OperationError::TooManyChannels);
@@ -97,8 +178,8 @@ impl State {
         }
 
         let expires_at = if expiration_ms == 0 { 0 } else { after(time, expiration_ms) };
-        // A run has no room for a delivery order, so a message with one is indexed individually.
-        let sequence = if order == DeliveryOrder::Arrival {
+        // A run has no room for a delivery order or a TTL of its own, so a message with one is indexed individually.
+        let sequence = if order == DeliveryOrder::Arrival && !message.has_own_expiration {
             self.store_in_run(id, at, bytes, context).inspect(|sequence| self.track_expiry(id, *sequence, expires_at))
         } else {
             let copy = MessageCopy { expires_at, ..MessageCopy::new(at, bytes, time, Arrival::Work(order)) };
@@ -107,7 +188,7 @@ impl State {
         let sequence = sequence.ok_or(OperationError::TooManyChannels)?;
 
         self.keys.unique.add(id, Holder::Stored(sequence), unique);
-        if kind == Kind::EventsStore {
+        if message.kind == Kind::EventsStore {
             kafka::index_event(self, id, at, bytes, message.options.and_then(|options| options.record), context);
         }
         context.mark_ready(id);
@@ -126,87 +207,49 @@ impl State {
         (due > time || may_overtake()).then_some(due)
     }
 
-    /// Returns what a message adds to the quotas of its channel, unless no quota can reject it.
-    #[inline]
-    fn growth_by(&self, message: Incoming<'_>, id: Option<ChannelId>) -> Option<Growth> {
-        let queue_options = if message.to.kind == Kind::Queue { message.options } else { None };
-        if self.quotas.is_empty() || queue_options.is_some_and(|options| options.death.is_some()) {
-            return None;
-        }
-
-        let delay_key = queue_options.and_then(|options| options.delay_key);
-        let replaced = id.zip(delay_key).and_then(|(id, key)| self.keys.delayed.find(id, key));
-        let bytes = message.bytes.saturating_sub(replaced.map_or(0, |timer| timer.scheduled.bytes));
-        Some(self.growth(message.to, id, bytes.into()))
-    }
-
     /// Makes every check of a publish except those of the quotas and the channel limit. For a duplicate, returns when
     /// the first message was stored.
-    fn admit(&self, message: Incoming<'_>, time: u64) -> Result<Option<u64>, OperationError> {
-        let Destination { kind, name } = message.to;
-        if !kind.is_stored() {
+    fn admit(&self, to: Destination<'_>, message: Incoming<'_>, time: u64) -> Result<Option<u64>, OperationError> {
+        if !to.kind.is_stored() {
             return Err(OperationError::NotStored);
         }
-        self.kafka().check_writable(message.to.kind, message.to.name)?;
+        self.kafka().check_writable(to.kind, to.name)?;
 
-        let Some(options) = message.options else { return Ok(None) };
-        self.documents.require(options.feature())?;
-        // A dead letter is exempt from de-duplication and from the queue's bounds.
-        if options.death.is_some() && kind == Kind::Queue {
+        if message.options.is_none() {
             return Ok(None);
         }
-
-        let channel = self.channel(kind, name.as_str());
-        let id = channel.map(Channel::id);
-        // A retry of a stored message succeeds even if the queue has filled up since.
-        let first = id.and_then(|id| self.keys.duplicate_of(id, options, time));
-        if first.is_some() || kind != Kind::Queue {
-            return Ok(first);
-        }
-
-        // A delayed message that this one replaces does not count against `max_messages`.
-        let replaced = id.zip(options.delay_key).and_then(|(id, key)| self.keys.delayed.find(id, key));
-        let others = channel.map_or(0, |channel| channel.waiting().saturating_add(channel.totals().delayed));
-        let others = others.saturating_sub(u64::from(replaced.is_some()));
-        let bytes = channel.map_or(0, Channel::waiting_bytes).saturating_add(u64::from(message.bytes));
-
-        let is_full =
-            options.max_messages.is_some_and(|max| others >= max) || options.max_bytes.is_some_and(|max| bytes > max);
-        if is_full {
-            return Err(OperationError::QueueFull);
-        }
-
-        let Some((key, max)) = options.order.full_key().zip(options.max_messages_per_key) else { return Ok(None) };
-        let replaces_own = replaced.is_some_and(|timer| self.keys.delayed.order(&timer).key() == Some(key));
-        let of_key = channel.map_or(0, |channel| channel.jobs.key(key).messages).saturating_sub(replaces_own.into());
-        if of_key >= max { Err(OperationError::KeyFull) } else { Ok(None) }
+        message.check_options(self, self.channel(to.kind, to.name.as_str()), time)
     }
 
-    /// Checks that the `count` operations at the start of `following` are publishes to different channels, and that all
-    /// of them will succeed.
+    /// Checks that the `count` operations at the start of `following` are publishes or routes to different channels, and
+    /// that all of them will succeed.
     pub(crate) fn admit_all(&self, count: u16, following: &[Bytes], time: u64) -> Result<(), OperationError> {
         self.documents.require(Feature::Rules)?;
         let members = following.get(..usize::from(count)).ok_or(OperationError::Malformed)?;
         let members: Vec<Operation> = members.iter().map(Operation::decode).collect::<Result<_, _>>()?;
+        if matches!(members.first(), Some(Operation::Route { .. })) {
+            return route::admit_all(self, members, time);
+        }
+
         let mut destinations = Vec::with_capacity(members.len());
         let mut growths: Vec<Growth> = Vec::new();
         let mut new_channels = 0;
         for member in &members {
-            let message = Incoming::of(member).ok_or(OperationError::Malformed)?;
-            let Destination { kind, name } = message.to;
+            let (to, message) = Incoming::of(member).ok_or(OperationError::Malformed)?;
+            let Destination { kind, name } = to;
             if destinations.contains(&(kind, name)) {
                 return Err(OperationError::Malformed);
             }
             destinations.push((kind, name));
 
             let id = self.find(kind, name.as_str());
-            if self.admit(message, time)?.is_none() && !self.quotas.is_empty() {
+            if self.admit(to, message, time)?.is_none() && !self.quotas.is_empty() {
                 // A dead letter is never rejected, but it takes space from the members after it.
-                let checked = self.growth_by(message, id);
+                let checked = message.quota_bytes(self, id).map(|bytes| self.growth(to, id, bytes));
                 if let Some(growth) = checked {
                     self.quotas.check_after(&growths, &[growth])?;
                 }
-                growths.push(checked.unwrap_or_else(|| self.growth(message.to, id, message.bytes.into())));
+                growths.push(checked.unwrap_or_else(|| self.growth(to, id, message.bytes.into())));
             }
             new_channels += u64::from(id.is_none());
         }

@@ -681,6 +681,9 @@ pub(crate) fn outcome_as_numbers(outcome: Outcome) -> (u8, u64, u64) {
         Outcome::AlreadyAppended { sequence, time } => (18, sequence, time),
         Outcome::ProducerId { id } => (19, id, 0),
         Outcome::Initialized { producer } => (20, producer.id, producer.epoch.into()),
+        Outcome::Routed { stored, duplicates, full, unchanged } => {
+            (24, u64::from(stored) | u64::from(duplicates) << 16 | u64::from(full) << 32, unchanged)
+        }
     }
 }
 

@@ -15,7 +15,7 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
-use kubemq_broker::{DeliveryOrder, Operation, Stored};
+use kubemq_broker::{DeliveryOrder, LoggedMessage, Operation, Stored};
 use kubemq_replica::Unavailable;
 use kubemq_replica::dispatch::Reserved;
 use kubemq_replica::reads::{MessageLocation, RangeRead, Unreadable, ranges_of, read_in_log_order};
@@ -199,8 +199,8 @@ impl QueueReader {
     /// Decodes the log's operation for a reserved message.
     pub(crate) fn deliver(&self, message: &Reserved, time: u64, operation: &Bytes) -> Result<Delivery, Unreadable> {
         let operation = Operation::decode_message(operation).map_err(|error| Unreadable::Content(error.to_string()))?;
-        let Some(Operation::Publish { expiration_ms, message: body, .. }) = operation else {
-            return Err(Unreadable::Content("an operation other than a publish".to_owned()));
+        let Some(LoggedMessage { expiration_ms, message: body, .. }) = operation else {
+            return Err(Unreadable::Content("an operation without a message".to_owned()));
         };
 
         let mut delivery = delivery_of(message, time, expiration_ms, body);

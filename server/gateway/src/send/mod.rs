@@ -10,6 +10,7 @@ mod delayed;
 pub(crate) mod events;
 pub(crate) mod producer;
 pub mod publishing;
+mod routed;
 
 use std::sync::Arc;
 
@@ -32,6 +33,7 @@ use self::producer::PendingResults;
 use self::producer::fan_out::MAX_STAGED_COPY_BYTES;
 pub use self::producer::{Producer, Published, Receipt};
 use self::publishing::PendingRequests;
+pub use self::routed::{PreparedRoute, RouteReceipt, Routed};
 use super::common::Common;
 use super::notices::Notices;
 use super::traces::Traces;

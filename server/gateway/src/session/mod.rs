@@ -39,6 +39,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kubemq_broker::Kind;
+use kubemq_formats::names::is_reserved_queue;
 use kubemq_policy::access::{Action, LoginKey};
 use kubemq_proto::subscribe::CompatibilityMode;
 use kubemq_proto::validate::QueueLimits;
@@ -62,6 +63,8 @@ pub struct Session {
     pub caller: Caller,
     /// Shows the caller's socket that its login key is still in use there.
     _key_in_use: Option<Arc<LoginKey>>,
+    /// The queue on which the caller has every right, whatever the policy says.
+    own_queue: Option<Arc<str>>,
 }
 
 /// What a node records about its callers: the channels that they use, and the denials that it has logged.
@@ -124,7 +127,7 @@ impl Gateway {
         let login = caller.socket.as_ref().zip(caller.login_key.as_ref());
         let key_in_use = login.and_then(|(socket, key)| self.0.sockets.register_login_key(socket, key));
 
-        let session = Session { gateway: self.clone(), caller, _key_in_use: key_in_use };
+        let session = Session { gateway: self.clone(), caller, _key_in_use: key_in_use, own_queue: None };
         if let Some(client) = session.caller.identity.client() {
             session.register_client(client);
             self.0.callers.log_previous_password(&session.caller, client);
@@ -185,8 +188,35 @@ impl Session {
             return Err(Error::ViewOnly);
         }
         let client = self.effective_client_id(client_id);
-        let is_allowed = self.caller.access.allows(client, kind, self.name_in_policy(kind, channel), action);
+        let is_allowed = self.owns(kind, channel)
+            || self.caller.access.allows(client, kind, self.name_in_policy(kind, channel), action);
         if is_allowed { Ok(()) } else { Err(Error::AccessDenied) }
+    }
+
+    /// Returns the session of the same caller, with every right on a server-named queue that it has created.
+    #[must_use]
+    pub fn with_own_queue(&self, queue: &str) -> Self {
+        Self { own_queue: Some(queue.into()), ..self.clone() }
+    }
+
+    #[inline]
+    fn owns(&self, kind: Kind, channel: &str) -> bool {
+        kind == Kind::Queue && self.own_queue.as_deref() == Some(channel)
+    }
+
+    /// Checks what a change needs that the policy does not decide about.
+    pub(super) fn check_may_change(&self) -> Result<(), Error> {
+        self.check_credentials()?;
+
+        if self.caller.role == Role::ViewOnly { Err(Error::ViewOnly) } else { Ok(()) }
+    }
+
+    /// Checks that a queue exists, or that clients may create one of its name.
+    #[inline]
+    pub(super) fn check_may_create(&self, queue: &str) -> Result<(), Error> {
+        let exists = || self.callers().state.read_local(|state| state.channel(Kind::Queue, queue).is_some());
+
+        if !is_reserved_queue(queue) || exists() { Ok(()) } else { Err(Error::ReservedQueue) }
     }
 
     /// Returns the name under which the policy decides about a channel. For a partition, it is that of its topic.
@@ -199,7 +229,7 @@ impl Session {
     #[must_use]
     pub fn may_see(&self, kind: Kind, channel: &str) -> bool {
         let client = self.caller.identity.client().unwrap_or_default();
-        self.caller.access.may_see(client, kind, self.name_in_policy(kind, channel))
+        self.owns(kind, channel) || self.caller.access.may_see(client, kind, self.name_in_policy(kind, channel))
     }
 
     /// Returns whether the caller may do `action` on a channel. Unlike an attempt, a denial is not logged.

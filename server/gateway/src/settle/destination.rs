@@ -30,6 +30,7 @@ impl Settler<'_> {
     pub fn destination<'a>(self, client: &str, name: &'a str) -> Result<Destination<'a>, Error> {
         let Some((queue, scope, duration)) = split_reserved(name) else {
             self.session.check(client, Kind::Queue, name, Action::Send)?;
+            self.session.check_may_create(name)?;
             return Ok(Destination { queue: name, wait: None });
         };
 

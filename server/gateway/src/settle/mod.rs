@@ -4,6 +4,7 @@
 pub(crate) mod closes;
 mod destination;
 mod fenced;
+mod forward;
 pub(crate) mod held;
 pub(crate) mod holders;
 pub(crate) mod leases;

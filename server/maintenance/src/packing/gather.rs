@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
-use kubemq_broker::{Channel, ChannelId, MessageRange, Operation, Reference};
+use kubemq_broker::{Channel, ChannelId, LoggedMessage, MessageRange, Operation, Reference};
 use kubemq_formats::batches::{EVENT_OVERHEAD_BYTES, WholeBatch};
 use kubemq_formats::packs::{Batches, PackedEvent};
 use kubemq_replica::MessageStore;
@@ -256,7 +256,7 @@ pub(super) fn require_read(part: Reference, recovered: Recovered) -> Result<Part
 }
 
 fn set_body(event: &mut PackedEvent, time: u64, operation: &bytes::Bytes) -> Result<(), PackingError> {
-    let Ok(Some(Operation::Publish { message, .. })) = Operation::decode_message(operation) else {
+    let Ok(Some(LoggedMessage { message, .. })) = Operation::decode_message(operation) else {
         return Err(unreadable(event.body, &"it is not an event"));
     };
 

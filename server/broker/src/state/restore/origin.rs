@@ -89,6 +89,12 @@ pub(super) fn read_outcome(record: &mut Bytes) -> Option<Outcome> {
         18 => Outcome::AlreadyAppended { sequence: first, time: second },
         19 => Outcome::ProducerId { id: first },
         20 => Outcome::Initialized { producer: ProducerEpoch { id: first, epoch: second.try_into().ok()? } },
+        24 => Outcome::Routed {
+            stored: first as u16,
+            duplicates: (first >> 16) as u16,
+            full: (first >> 32).try_into().ok()?,
+            unchanged: second,
+        },
         _ => return None,
     })
 }

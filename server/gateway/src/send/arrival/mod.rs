@@ -7,11 +7,14 @@
 //! | Bounds | Apply | Never rejected | Never rejected or dropped |
 //! | Key, priority | From this queue's rule | From this queue's rule | None |
 //! | Receive limit, `maxAge` | Apply | This queue's rule applies afresh | Exempt |
+//!
+//! A [`routed`] message takes one of these ways into each of its queues.
 
 mod dead_letter;
 mod requeue;
 mod reread;
 mod returned;
+mod routed;
 mod sent;
 
 use std::time::Duration;
@@ -40,6 +43,8 @@ pub(crate) struct PublishPlan {
     pub delay: Duration,
     /// Zero means that the message never expires.
     pub expiration: Duration,
+    /// The priority that the sender states, for a queue that was declared with priorities.
+    pub priority: Option<u8>,
     pub options: Option<PublishOptions>,
     /// The queue's `maxBytes`, whatever it does on overflow.
     pub max_bytes: Option<u64>,
@@ -87,6 +92,10 @@ impl Arrivals {
             runtime: replica.runtime().clone(),
             pubsub: common.messaging.pubsub.clone(),
         }))
+    }
+
+    pub(super) fn limits(&self) -> &QueueLimits {
+        &self.0.limits
     }
 
     /// Returns an error if the disks are known to be nearly full, or the index memory is. The remaining space is reserved

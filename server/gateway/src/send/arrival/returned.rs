@@ -50,12 +50,20 @@ impl WorkQueue {
         if self.has_rule() {
             return self.redrive(delivery, policy, message);
         }
-        (MoveMode::Transfer, MoveItem { arrival: Some(Arrival::Work(self.order(message))), ..delivery.unchanged() })
+        (
+            MoveMode::Transfer,
+            MoveItem { arrival: Some(Arrival::Work(self.order(message, None))), ..delivery.unchanged() },
+        )
     }
 
     /// Returns whether a rule applies. Without one, a requeued dead letter stays without a policy, as in KubeMQ.
     pub(super) fn has_rule(&self) -> bool {
         self.settings.is_some()
+    }
+
+    /// Returns whether a dead letter would stay here until a consumer takes it, like any other message.
+    pub(super) fn keeps_messages(&self) -> bool {
+        self.settings.as_ref().is_none_or(|settings| settings.has_no_ttl_bound_or_forwarding())
     }
 
     /// Returns whether the tags or the metadata of a message decide how it is moved here.
@@ -65,40 +73,51 @@ impl WorkQueue {
 
     /// Returns the item that makes a message new work. `ttl_seconds` is the TTL that its sender asked for.
     pub(super) fn item(&self, sequence: u64, stored: Stored, ttl_seconds: u32, message: &Message) -> MoveItem {
-        let ttl = self.ttl(ttl_seconds);
+        let ttl = self.ttl(Duration::from_secs(ttl_seconds.into()));
         let expires_at = if ttl.is_zero() { 0 } else { self.now.saturating_add(millis(ttl) * 1_000_000) };
         MoveItem {
             sequence,
             receive_count: 0,
             expires_at,
             stored: Some(stored),
-            arrival: Some(Arrival::Work(self.order(message))),
+            arrival: Some(Arrival::Work(self.order(message, None))),
             unique_key: self.unique_key(message),
         }
     }
 
     /// A malformed priority counts as the default, because a return is never rejected.
-    fn order(&self, message: &Message) -> DeliveryOrder {
+    fn order(&self, message: &Message, stated_priority: Option<u8>) -> DeliveryOrder {
         let Some(settings) = &self.settings else { return DeliveryOrder::Arrival };
 
-        sent::order(settings, message, sent::priority(settings, message).unwrap_or(0), self.has_full_keys)
+        sent::order(
+            settings,
+            message,
+            sent::priority(settings, message, stated_priority).unwrap_or(0),
+            self.has_full_keys,
+        )
     }
 
     fn unique_key(&self, message: &Message) -> Option<KeyHash> {
         sent::unique_key(self.settings.as_ref()?, message).filter(|_| self.has_unique_keys)
     }
 
-    fn ttl(&self, own_seconds: u32) -> Duration {
-        let own = Duration::from_secs(own_seconds.into());
+    fn ttl(&self, own: Duration) -> Duration {
         self.settings.as_ref().map_or(own, |settings| settings.cap_expiration(own))
     }
 
     pub(in crate::send) fn plan(&self, Enqueue { message, policy, .. }: &Enqueue) -> PublishPlan {
+        let ttl_seconds = policy.as_ref().map_or(0, |policy| policy.expiration_seconds);
+
+        self.plan_with(message, Duration::from_secs(ttl_seconds.into()), None)
+    }
+
+    /// Returns the plan of a message whose sender states this TTL and this priority.
+    pub(super) fn plan_with(&self, message: &Message, ttl: Duration, priority: Option<u8>) -> PublishPlan {
         let unique = self.unique_key(message).map(|key| Unique { key, is_checked: false });
-        let options = PublishOptions { order: self.order(message), unique, ..Default::default() };
+        let options = PublishOptions { order: self.order(message, priority), unique, ..Default::default() };
 
         PublishPlan {
-            expiration: self.ttl(policy.as_ref().map_or(0, |policy| policy.expiration_seconds)),
+            expiration: self.ttl(ttl),
             options: options.adds_keys().then_some(options),
             is_queue_checked: true,
             ..PublishPlan::default()

@@ -39,6 +39,29 @@ impl Arrivals {
         kind: Kind,
         message: &Message,
         call_key: Option<IdempotencyKey>,
+        plan: PublishPlan,
+    ) -> Result<PublishPlan, Error> {
+        let plan = self.plan_sent(settings, kind, message, call_key, plan)?;
+
+        if plan.options.is_some_and(|options| options.adds_keys()) {
+            self.check_key_memory()?;
+        }
+        Ok(plan)
+    }
+
+    /// Checks that the node has memory for the keys of another message.
+    pub(in crate::send) fn check_key_memory(&self) -> Result<(), Error> {
+        if self.0.status.index_memory().is_full_of_keys() { Err(Error::TooManyKeys) } else { Ok(()) }
+    }
+
+    /// Like [`Self::apply_rules`], but does not check the memory for keys.
+    #[inline]
+    pub(super) fn plan_sent(
+        &self,
+        settings: &Settings,
+        kind: Kind,
+        message: &Message,
+        call_key: Option<IdempotencyKey>,
         mut plan: PublishPlan,
     ) -> Result<PublishPlan, Error> {
         let mut options = PublishOptions { dedup: dedup(settings, message, call_key), ..PublishOptions::default() };
@@ -47,7 +70,7 @@ impl Arrivals {
             plan.expiration = settings.cap_expiration(plan.expiration);
             plan.max_bytes = settings.max_bytes;
             let has_full_keys = settings.key_by().is_some() && self.0.state.supports(Feature::Jobs);
-            options.order = order(settings, message, priority(settings, message)?, has_full_keys);
+            options.order = order(settings, message, priority(settings, message, plan.priority)?, has_full_keys);
             options.max_messages_per_key = settings.max_messages_per_key.filter(|_| has_full_keys);
 
             options.unique = unique_key(settings, message).map(|key| Unique { key, is_checked: true });
@@ -69,10 +92,6 @@ impl Arrivals {
         if options == PublishOptions::default() {
             return Ok(plan);
         }
-        if options.adds_keys() && self.0.status.index_memory().is_full_of_keys() {
-            return Err(Error::TooManyKeys);
-        }
-
         Ok(PublishPlan { options: Some(options), ..plan })
     }
 
@@ -161,7 +180,7 @@ pub(super) fn order(settings: &Settings, message: &Message, priority: u8, has_fu
     if value.is_some() && matches!(settings.order, Some(OrderSource::Key(_))) {
         DeliveryOrder::Key(if has_full_keys { key() } else { key().shortened() })
     } else if settings.fair_by.is_some() && has_full_keys {
-        DeliveryOrder::Fair { key: key(), priority }
+        DeliveryOrder::Fair { key: key(), priority: priority.min(MAX_RULE_PRIORITY) }
     } else if priority > 0 {
         DeliveryOrder::Priority(priority)
     } else {
@@ -169,8 +188,11 @@ pub(super) fn order(settings: &Settings, message: &Message, priority: u8, has_fu
     }
 }
 
-pub(super) fn priority(settings: &Settings, message: &Message) -> Result<u8, Error> {
-    let Some(OrderSource::Priority(tag)) = &settings.order else { return Ok(0) };
+/// Returns the priority by the queue's rule, or else the level that its declaration gives to the `stated` one.
+pub(super) fn priority(settings: &Settings, message: &Message, stated: Option<u8>) -> Result<u8, Error> {
+    let Some(OrderSource::Priority(tag)) = &settings.order else {
+        return Ok(settings.priorities.map_or(0, |priorities| priorities.level(stated)));
+    };
     let Some(value) = tag.value(message) else { return Ok(0) };
 
     let priority = value.trim().parse().ok().filter(|priority| *priority <= MAX_RULE_PRIORITY);

@@ -24,8 +24,8 @@ use kubemq_runtime::sync::OwnedSemaphorePermit;
 use kubemq_status::traffic::Side;
 use prost::Message as _;
 
-pub(super) use self::results::PendingResults;
 use self::results::SubmittedMessage;
+pub(super) use self::results::{PendingResults, without_outcome};
 pub use self::results::{Published, Receipt};
 use super::Sending;
 use super::arrival::{MAX_QUOTED_CHARS, PublishPlan, limits_under, millis};
@@ -229,10 +229,14 @@ impl<'a> Producer<'a> {
     fn may_send_to(&self, client: &str, queue: &str, dead_letter_queue: &str) -> Result<(), Error> {
         self.session.check(client, Kind::Queue, queue, Action::Send)?;
         self.session.check_connection(client)?;
+        self.session.check_may_create(queue)?;
         self.session.record_send(client, Kind::Queue, queue);
         match dead_letter_queue {
             "" => Ok(()),
-            dead_letters => self.session.check(client, Kind::Queue, dead_letters, Action::Send),
+            dead_letters => {
+                self.session.check(client, Kind::Queue, dead_letters, Action::Send)?;
+                self.session.check_may_create(dead_letters)
+            }
         }
     }
 

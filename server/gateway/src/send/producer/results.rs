@@ -77,16 +77,7 @@ impl PendingResults {
         outcomes: Result<Vec<Outcome>, Unavailable>,
     ) -> Vec<Published> {
         let outcomes = if self.fan_outs.is_empty() { outcomes } else { self.finish_fan_outs(sending, outcomes) };
-        let without_outcome = match outcomes {
-            Err(Unavailable::NotLeader) => sending.leadership.why_unavailable().into(),
-            Err(
-                ref error @ (Unavailable::DiskStalled
-                | Unavailable::TooLarge
-                | Unavailable::CatchingUp
-                | Unavailable::OutOfService(_)),
-            ) => error.clone().into(),
-            _ => Error::Unconfirmed,
-        };
+        let without_outcome = without_outcome(sending, outcomes.as_ref().err());
 
         // After an error there are no outcomes, so every message fails with `without_outcome`.
         let outcomes = outcomes.unwrap_or_default();
@@ -123,6 +114,20 @@ impl PendingResults {
             }
         }
         self.results
+    }
+}
+
+/// Returns the error for a message whose operation has no outcome, given the failure of its submission.
+pub(in crate::send) fn without_outcome(sending: &Sending, failure: Option<&Unavailable>) -> Error {
+    match failure {
+        Some(Unavailable::NotLeader) => sending.leadership.why_unavailable().into(),
+        Some(
+            error @ (Unavailable::DiskStalled
+            | Unavailable::TooLarge
+            | Unavailable::CatchingUp
+            | Unavailable::OutOfService(_)),
+        ) => error.clone().into(),
+        _ => Error::Unconfirmed,
     }
 }
 

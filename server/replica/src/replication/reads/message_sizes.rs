@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use kubemq_broker::{ChannelId, MessageRange, Operation};
+use kubemq_broker::{ChannelId, LoggedMessage, MessageRange, Operation};
 use kubemq_formats::batches::BatchEvents;
 
 use super::bodies::{RangeRead, read_in_log_order};
@@ -37,7 +37,7 @@ impl MessageStore {
         }
 
         let sizes = read.bytes.iter().map(|part| match Operation::decode_message(part) {
-            Ok(Some(Operation::Publish { message, .. })) => Some(message.len() as u64),
+            Ok(Some(LoggedMessage { message, .. })) => Some(message.len() as u64),
             _ => None,
         });
         sizes.collect()

@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kubemq_broker::{
-    BatchOutcome, BatchView, Channel, Kind, Limits, MessageCopy, MessageRange, Operation, PACK_PART_HEADER,
-    RestoreError, SnapshotLoader, State,
+    BatchOutcome, BatchView, Channel, Kind, Limits, LoggedMessage, MessageCopy, MessageRange, Operation,
+    PACK_PART_HEADER, RestoreError, SnapshotLoader, State,
 };
 use kubemq_formats::batches::BatchEvents;
 use kubemq_management::backup::OffloadedTotals;
@@ -271,7 +271,7 @@ async fn read(snapshots: &Snapshots, file: &SnapshotFile) -> Result<(Bytes, Resu
 async fn content(salvage: &mut Salvage, entry: u64, part: u16) -> Result<Content, String> {
     let PartRead { time, bytes } = salvage.part(entry, part).await.map_err(|error| chain(&error).to_string())?;
     match Operation::decode_message(&bytes) {
-        Ok(Some(Operation::Publish { expiration_ms, message, .. })) => Ok(Content { time, expiration_ms, message }),
+        Ok(Some(LoggedMessage { expiration_ms, message, .. })) => Ok(Content { time, expiration_ms, message }),
         Ok(_) => Err(format!("part {part} of entry {entry} is not a message")),
         Err(error) => Err(error.to_string()),
     }
@@ -388,7 +388,8 @@ impl Replay {
             return intact;
         }
         let bytes = entry.parts.get(part).unwrap_or_default();
-        let decodes_as_message = matches!(Operation::decode(&bytes), Ok(Operation::Publish { .. }));
+        let decodes_as_message =
+            matches!(Operation::decode(&bytes), Ok(Operation::Publish { .. } | Operation::Route { .. }));
         let index = entry.id.index;
         self.warn(if decodes_as_message {
             format!("part {part} of entry {index} is corrupt: it still decodes as a message and is counted as one")

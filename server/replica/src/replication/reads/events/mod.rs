@@ -13,7 +13,7 @@ mod tests;
 use std::ops::Range;
 
 use bytes::Bytes;
-use kubemq_broker::{Channel, ChannelId, MessageRange, Operation, PackedRange, Reference};
+use kubemq_broker::{Channel, ChannelId, LoggedMessage, MessageRange, Operation, PackedRange, Reference};
 use kubemq_formats::batches::WholeBatch;
 use kubemq_storage::log::PartsRead;
 
@@ -308,7 +308,7 @@ fn decode_range(range: &MessageRange, PartsRead { time, bytes }: PartsRead) -> i
 
 fn decode(sequence: u64, time: u64, operation: &Bytes) -> StoredEvent {
     let event = match Operation::decode_message(operation) {
-        Ok(Some(Operation::Publish { message, .. })) => Some(message),
+        Ok(Some(LoggedMessage { message, .. })) => Some(message),
         _ => None,
     };
 
