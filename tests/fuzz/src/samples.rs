@@ -6,12 +6,12 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use kubemq_broker::{
     AddPack, Append, Arrival, BatchCodec, BatchId, BatchView, Cause, Channel, ChannelId, ChannelLimits, CleanPoint,
-    CopyRecords, Death, Dedup, Deferral, DeliveryOrder, DropReason, Feature, Freed, Group, JobOperation,
+    Condition, CopyRecords, Death, Dedup, Deferral, DeliveryOrder, DropReason, Feature, Freed, Group, JobOperation,
     KafkaOperation, KeyHash, Kind, LeaseGuard, Limits, MoveItem, MoveMode, Name, NewPack, ObjectId, Offload,
     OffsetSender, Operation, PackObject, PackOperation, PackShare, PackSummary, ProducerEpoch, PublishOptions,
-    QueueKey, QuotaName, RecordOptions, Reference, ReplacePacks, RequestOrigin, Scheduled, Sequences, SetCursor,
-    SetQuota, SetTopic, Size, SplitSpan, Start, StartRequest, State, Stored, SubscriberKey, TimerRef,
-    TransactionOperation, Unique, WaitScope,
+    QueueKey, QuotaName, RecordOptions, Reference, ReplacePacks, RequestOrigin, RouteHeader, Scheduled, Sequences,
+    SetCursor, SetQuota, SetTopic, Size, SplitSpan, Start, StartRequest, State, Step, Stored, SubscriberKey, Target,
+    Targets, TimerRef, TransactionOperation, Unique, WaitScope,
 };
 use kubemq_raft::ClockOffset;
 use kubemq_raft::batch::Origin;
@@ -53,7 +53,7 @@ fn queue_key(random: &Random) -> QueueKey {
 fn order(random: &Random) -> DeliveryOrder {
     match random.below(5) {
         0 => DeliveryOrder::Arrival,
-        1 => DeliveryOrder::Priority(9),
+        1 => DeliveryOrder::Priority([9, 127][below(random, 2)]),
         2 => DeliveryOrder::Key(queue_key(random).shortened()),
         3 => DeliveryOrder::Key(queue_key(random)),
         _ => DeliveryOrder::Fair { key: queue_key(random), priority: 9 },
@@ -75,6 +75,47 @@ fn job_operation(random: &Random) -> JobOperation {
     }
 }
 
+fn topology_operation(random: &Random, id: ChannelId, channel: Name) -> Operation {
+    let is_set = || random.below(2) == 0;
+    let kind = if is_set() { Kind::Exchange } else { Kind::Queue };
+    let bytes = || Bytes::from(vec![b'a'; below(random, 3)]);
+
+    match random.below(5) {
+        0 => Operation::Create { kind, channel },
+        1 => Operation::PutDocuments {
+            kind,
+            channel,
+            documents: (0..random.below(4)).map(|_| (bytes(), bytes())).collect(),
+        },
+        2 => {
+            let condition = match random.below(5) {
+                0 => Condition::Missing,
+                1 => Condition::Is(id),
+                2 => Condition::IsEmpty,
+                3 => Condition::NoDocuments { prefix: bytes() },
+                _ => Condition::Document { name: bytes(), value: bytes() },
+            };
+            let guard = Step::Channel { kind, name: channel.clone(), condition };
+            Operation::Chain { steps: vec![guard, Step::Run(Operation::Delete { kind, channel })] }
+        }
+        _ => {
+            let target = |offset| Target {
+                queue: ChannelId(id.0 + offset),
+                expiration_ms: random.below(2) * 5_000,
+                options: is_set().then(|| Box::new(options(random))),
+            };
+            let targets: Vec<Target> = (0..random.below(4)).map(target).collect();
+            let header = RouteHeader {
+                delay_ms: if targets.len() == 1 { random.below(2) * 1_000 } else { 0 },
+                expiration_ms: random.below(2) * 5_000,
+                is_returned: is_set(),
+                died_in: is_set().then(|| channel.as_str().into()),
+            };
+            Operation::Route { header, targets: Targets::new(&targets), message: bytes() }
+        }
+    }
+}
+
 fn death(random: &Random) -> Death {
     Death { cause: Cause::ALL[below(random, Cause::ALL.len())], attempts: 3 }
 }
@@ -88,7 +129,7 @@ pub(crate) fn operation(random: &Random) -> Operation {
     let id = ChannelId((1 + random.below(2)) << 16 | (1 + random.below(3)));
     let sequences = Sequences::range(random.below(20), random.below(40));
     let subscriber = SubscriberKey::client(&channel);
-    match random.below(32) {
+    match random.below(37) {
         0..4 => Operation::Publish {
             kind,
             channel,
@@ -154,6 +195,7 @@ pub(crate) fn operation(random: &Random) -> Operation {
         }
         24 | 25 => pack_operation(random, id, None).into(),
         29..32 => job_operation(random).on(id),
+        32..37 => topology_operation(random, id, channel),
         26 => Operation::InOrder { count: 2 },
         27 => Operation::SetQuota(Box::new(SetQuota {
             name: QuotaName::new("quota").expect("the name is valid"),

@@ -22,5 +22,6 @@ mod quotas;
 mod random_operations;
 mod rejections;
 mod resume;
+mod topology;
 mod transactions;
 mod whole_batches;

@@ -479,14 +479,14 @@ fn create_and_delete_are_idempotent_and_a_recreated_channel_has_a_new_id() {
 
 #[test]
 fn channels_of_different_kinds_are_independent() {
-    let mut broker = Broker::new();
+    let mut broker = Broker::at_level(kubemq_broker::Feature::Topology.level());
     for kind in Kind::ALL {
         broker.apply(Operation::Create { kind, channel: name("x") });
     }
-    assert_eq!(broker.state.channel_count(), 5);
+    assert_eq!(broker.state.channel_count(), 6);
     broker.apply(Operation::Delete { kind: Kind::Events, channel: name("x") });
     let remaining: Vec<usize> = Kind::ALL.map(|kind| broker.state.channels(kind).count()).into();
-    assert_eq!(remaining, [1, 1, 0, 1, 1]);
+    assert_eq!(remaining, [1, 1, 0, 1, 1, 1]);
 }
 
 #[test]

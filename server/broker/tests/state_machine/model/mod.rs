@@ -6,10 +6,12 @@ mod end_delays;
 mod jobs;
 mod quotas;
 mod rules;
+mod topology;
 mod unique;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use kubemq_broker::{
     Arrival, BatchOutcome, ChannelId, ChannelLimits, Death, DeliveryOrder, DropReason, Effect, FIRST_LEVEL, Feature,
     KeyHash, Kind, Lease, Limits, MoveMode, Operation, OperationError, Outcome, QuotaName, Scheduled, SubscriberKey,
@@ -65,6 +67,8 @@ pub(crate) struct Channel {
     /// Each subscriber with its cursor and the time when the cursor was last used.
     pub(crate) cursors: Vec<(SubscriberKey, u64, u64)>,
     pub(crate) waits: jobs::Waits,
+    /// The names and values of its documents, in no order.
+    pub(crate) documents: Vec<(Bytes, Bytes)>,
     starts: BTreeMap<SubscriberKey, cursors::Starts>,
 }
 
@@ -105,6 +109,8 @@ pub(crate) struct Changes {
     pub(crate) lost: Vec<(String, DropReason, u64)>,
     /// What happened to waits and leases, in order.
     pub(crate) jobs: Vec<Effect>,
+    /// What happened to documents, in order.
+    pub(crate) documents: Vec<Effect>,
 }
 
 #[derive(Clone, Debug)]
@@ -198,7 +204,7 @@ impl Model {
             results.push(match operation {
                 member if index < group_end => match rejection {
                     Some(error) => Outcome::Rejected(error),
-                    None => self.publish(at, member.as_ref().unwrap()).expect("all members succeed"),
+                    None => self.send(at, member.as_ref().unwrap()).expect("all members succeed"),
                 },
                 Some(Operation::AllOrNone { count }) => {
                     (group_end, rejection) =
@@ -222,6 +228,9 @@ impl Model {
                 kubemq_broker::Feature::StartPositions.level()
             }
             Operation::Job { .. } => Feature::Jobs.level(),
+            Operation::PutDocuments { .. } | Operation::Create { kind: Kind::Exchange, .. } => {
+                Feature::Topology.level()
+            }
             Operation::SetQuota(_) => Feature::Quotas.level(),
             Operation::EndDelays { .. } => kubemq_broker::Feature::WorkControl.level(),
             Operation::Defer { .. }
@@ -232,6 +241,7 @@ impl Model {
                 _ if items.iter().filter_map(|item| item.arrival).any(|it| jobs::full_key(it.order()).is_some()) => {
                     Feature::Jobs.level()
                 }
+                _ if items.iter().filter_map(|item| item.arrival).any(topology::is_new) => Feature::Topology.level(),
                 _ if items.iter().any(|item| item.unique_key.is_some()) => Feature::UniqueKeys.level(),
                 _ if items.iter().any(|item| item.arrival.is_some()) => Feature::WorkControl.level(),
                 MoveMode::Return | MoveMode::DeadLetter | MoveMode::Requeue => FIRST_LEVEL,
@@ -244,7 +254,10 @@ impl Model {
             return Outcome::Rejected(error);
         }
         match operation {
-            Operation::Publish { .. } => self.publish(at, operation).unwrap_or_else(Outcome::Rejected),
+            Operation::Publish { .. } | Operation::Route { .. } => {
+                self.send(at, operation).unwrap_or_else(Outcome::Rejected)
+            }
+            Operation::PutDocuments { kind, channel, documents } => self.put_documents(*kind, channel, documents),
             Operation::Ack { channel, sequences } => {
                 let removed = self.remove(*channel, |sequence| sequences.contains(sequence));
                 self.count_settled(*channel, &removed);
@@ -385,7 +398,7 @@ impl Model {
                 };
                 let delayed = self.timers.iter().any(|timer| timer.channel == *channel);
                 let used = found.last_activity != *last_activity;
-                let kept = !found.messages.is_empty() || !found.cursors.is_empty();
+                let kept = !found.messages.is_empty() || !found.cursors.is_empty() || !found.documents.is_empty();
                 let has_keys = self.keys.iter().any(|key| key.channel == *channel);
                 if found.explicit || used || delayed || kept || has_keys {
                     return Outcome::Kept;
@@ -538,6 +551,7 @@ impl Model {
             last_activity: self.time,
             cursors: Vec::new(),
             waits: jobs::Waits::default(),
+            documents: Vec::new(),
             starts: BTreeMap::new(),
         });
         self.changes.created.push(id);
@@ -612,6 +626,9 @@ impl Model {
     }
 
     fn delete(&mut self, id: ChannelId) {
+        if !self.channel(id).documents.is_empty() {
+            self.changes.documents.push(Effect::DeclarationsChanged);
+        }
         let delayed = self.timers.iter().filter(|timer| timer.channel == id).count();
         let stored = self.channel(id).messages.len();
         self.record_lost(id, DropReason::Deleted, stored + delayed);

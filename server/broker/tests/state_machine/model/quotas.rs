@@ -6,8 +6,9 @@ use kubemq_broker::{
 
 use super::Model;
 
-fn covers(limits: &ChannelLimits, kind: Kind, name: &str) -> bool {
-    kind.is_stored() && limits.patterns.iter().any(|pattern| wildcard::matches(pattern.as_str(), name))
+pub(super) fn covers(limits: &ChannelLimits, kind: Kind, name: &str) -> bool {
+    (kind.is_stored() || kind == Kind::Exchange)
+        && limits.patterns.iter().any(|pattern| wildcard::matches(pattern.as_str(), name))
 }
 
 impl Model {

@@ -1,11 +1,12 @@
 //! The model of publishing, and of the other operations that channel rules use.
 
 use kubemq_broker::{
-    ChannelId, Deferral, DeliveryOrder, DropReason, Feature, KeyHash, Kind, Operation, OperationError, Outcome,
-    PublishOptions,
+    Arrival, ChannelId, Deferral, DeliveryOrder, DropReason, Feature, KeyHash, Kind, Operation, OperationError,
+    Outcome, PublishOptions,
 };
 
 use super::jobs::full_key;
+use super::topology::is_new;
 use super::unique::Held;
 use super::{Model, ModelCopy, Timer};
 
@@ -61,6 +62,9 @@ impl Model {
         }
         if options.unique.is_some() {
             self.require(Feature::UniqueKeys.level())?;
+        }
+        if is_new(Arrival::Work(options.order)) || options.death.map(Arrival::DeadLetter).is_some_and(is_new) {
+            self.require(Feature::Topology.level())?;
         }
         if is_queue && options.death.is_some() {
             let id = self.find_or_create(at, *kind, name.as_str()).ok_or(OperationError::TooManyChannels)?;
@@ -191,6 +195,9 @@ impl Model {
         let members = following.get(..count.into()).ok_or(OperationError::Malformed)?;
         let members: Vec<&Operation> =
             members.iter().map(Option::as_ref).collect::<Option<_>>().ok_or(OperationError::Malformed)?;
+        if matches!(members.first(), Some(Operation::Route { .. })) {
+            return self.try_routes(&members);
+        }
         let (mut trial, mut destinations) = (self.clone(), Vec::new());
         // Any other reason comes before the channel limit.
         trial.limits.channels = u64::MAX;

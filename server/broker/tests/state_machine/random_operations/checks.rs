@@ -34,6 +34,7 @@ pub(super) fn check_applied(applied: &Applied, outcomes: &[BatchOutcome], change
             Effect::LeasesBegan { .. } | Effect::LeasesEnded { .. } | Effect::WaitsEnded { .. } => {
                 seen.jobs.push(effect.clone())
             }
+            Effect::DocumentsChanged { .. } | Effect::DeclarationsChanged => seen.documents.push(effect.clone()),
             Effect::TimerSet { .. }
             | Effect::CursorReset { .. }
             | Effect::GroupRewound { .. }
@@ -63,6 +64,7 @@ pub(super) fn check_state(state: &mut State, model: &Model) {
     }
     for expected in &model.channels {
         check_channel(state, expected, model);
+        check_documents(state.channel_by_id(expected.id).unwrap(), expected);
         check_jobs(state.channel_by_id(expected.id).unwrap(), expected, model);
     }
     let due = state.due(model.time, LOOKAHEAD, usize::MAX, u64::MAX);
@@ -148,6 +150,19 @@ fn check_channel(state: &State, expected: &model::Channel, model: &Model) {
     assert_eq!(channel.next_unsettled(from), None);
     assert!(channel.locate(from).found().is_none() && channel.locate(expected.stored + 1).found().is_none());
     assert!(channel.locate(0).found().is_none() && channel.locate(u64::MAX).found().is_none());
+}
+
+fn check_documents(channel: &kubemq_broker::Channel, expected: &model::Channel) {
+    let documents = channel.documents();
+    let mut all: Vec<_> = expected.documents.iter().map(|(name, value)| (&name[..], value)).collect();
+    all.sort();
+    assert_eq!(documents.is_empty(), all.is_empty());
+
+    for name in [&b""[..], b"a", b"ab", b"b"] {
+        assert_eq!(documents.get(name), all.iter().find(|(own, _)| *own == name).map(|(_, value)| *value));
+        assert!(documents.list(name).eq(all.iter().copied().filter(|(own, _)| own.starts_with(name))));
+        assert!(documents.from(name).eq(all.iter().copied().filter(|(own, _)| *own >= name)));
+    }
 }
 
 /// Checks the keys, the waits and the leases.

@@ -3,6 +3,7 @@
 mod jobs;
 mod quotas;
 mod rules;
+mod topology;
 
 use bytes::Bytes;
 use kubemq_broker::{
@@ -35,6 +36,8 @@ pub(super) struct Shape {
     has_quotas: bool,
     /// Whether full keys, waits and leases are among them.
     has_jobs: bool,
+    /// Whether exchanges, documents and routes are among them.
+    has_topology: bool,
 }
 
 impl Shape {
@@ -72,6 +75,7 @@ impl Shape {
             has_rules: random.once_in(2),
             has_quotas: !large && random.once_in(2),
             has_jobs: !large && random.once_in(2),
+            has_topology: !large && random.once_in(3),
         }
     }
 }
@@ -137,12 +141,19 @@ impl Generator<'_> {
         }
     }
 
+    /// All messages of a channel have the same size, so the equal shares of a run or block are exact. With routes, that is
+    /// one size for all queues.
+    fn message(&self, kind: Kind, name: &str) -> Bytes {
+        let units = if self.shape.has_topology { 1 } else { name.len() };
+
+        Bytes::from(vec![b'm'; units * 7 + usize::from(kind == Kind::Queue)])
+    }
+
     fn publish(&mut self, kind: Kind, name: Name) -> Operation {
         let delayed = self.shape.weights[9] > 0 && self.random.once_in(3);
         let delay_ms = if delayed { 1 + self.random.below(self.shape.max_delay_ms) } else { 0 };
         let expiration_ms = if self.random.once_in(3) { self.random.below(100_000) } else { 0 };
-        // All messages of a channel have the same size, so the equal shares of a run or block are exact.
-        let message = Bytes::from(vec![b'm'; name.as_str().len() * 7 + usize::from(kind == Kind::Queue)]);
+        let message = self.message(kind, name.as_str());
         let has_options = self.shape.has_rules && self.random.once_in(2);
         let options = has_options.then(|| Box::new(self.options(kind, &name, message.len() as u64)));
         Operation::Publish { kind, channel: name, delay_ms, expiration_ms, options, message }
@@ -220,6 +231,9 @@ impl Generator<'_> {
 
     /// Generates one operation, or a burst of them.
     pub(super) fn generate(&mut self, time: u64, into: &mut Vec<Option<Operation>>) {
+        if self.shape.has_rules && self.shape.has_topology && self.random.once_in(3) {
+            return self.generate_for_topology(into);
+        }
         if self.shape.has_rules && self.shape.has_jobs && self.random.once_in(3) {
             return into.push(Some(self.job()));
         }

@@ -64,6 +64,7 @@ impl Generator<'_> {
         match self.random.below(4) {
             _ if self.shape.has_jobs && self.random.once_in(2) => self.keyed_order(),
             0 => DeliveryOrder::Key(QueueKey::short(self.random.next() as u32)),
+            1 if self.shape.has_topology => DeliveryOrder::Priority(1 + self.random.below(127) as u8),
             1 => DeliveryOrder::Priority(1 + self.random.below(9) as u8),
             _ => DeliveryOrder::Arrival,
         }
