@@ -3,11 +3,12 @@
 //! [`kubemq`] is the client API. A test generates it from `kubemq.proto`, so building the program needs no generator.
 //! The other modules hold what all listeners share: request limits ([`validate`]), start positions of subscriptions
 //! ([`subscribe`]), the error messages that clients see ([`strings`]), id generation ([`id`]), the stored form of a
-//! message ([`stored`]), its JSON form for REST ([`json`]), its form as a Kafka record ([`kafka`]), and the encoded
-//! frames that subscribers receive ([`frame`]). The queue streams keep their messages encoded ([`view`], [`framed`]),
-//! and read them with [`fields`]. [`downstream`] has our extensions of their requests. Nothing here waits, reads a clock
-//! or uses a socket.
+//! message ([`stored`]), its JSON form for REST ([`json`]), its form as a Kafka record ([`kafka`]) or an AMQP message
+//! ([`amqp`]), and the encoded frames that subscribers receive ([`frame`]). The queue streams keep their messages
+//! encoded ([`view`], [`framed`]), and read them with [`fields`]. [`downstream`] has our extensions of their requests.
+//! Nothing here waits, reads a clock or uses a socket.
 
+pub mod amqp;
 pub mod downstream;
 pub mod fields;
 pub mod frame;
