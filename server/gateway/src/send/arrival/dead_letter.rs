@@ -187,8 +187,8 @@ impl Arrivals {
             Some(Death { cause: Cause::OverLimit, attempts }) => {
                 format!("receive limit exceeded after {attempts} deliveries")
             }
-            Some(Death { cause: Cause::Rejected, .. }) => "rejected".to_owned(),
-            Some(Death { cause: Cause::Overflow, .. }) => "the queue was full".to_owned(),
+            Some(Death { cause: Cause::Rejected, .. }) => "rejected by a consumer".to_owned(),
+            Some(Death { cause: Cause::Overflow, .. }) => "oldest message of a full queue".to_owned(),
             Some(Death { attempts, .. }) => format!("receive limit of {attempts} reached"),
             None => {
                 let rule = self.0.rules.resolve(Kind::Queue, channel).and_then(|it| it.max_receive_count);

@@ -87,6 +87,22 @@ fn a_new_leader_marks_the_backlog_but_not_later_messages() {
 }
 
 #[test]
+fn a_restart_of_all_nodes_keeps_the_mark_of_a_released_message() {
+    run(|script| async move {
+        let cluster = &script.scenario.cluster;
+        script.send(1).await;
+        script.at(script.leader, |session| async move { drop(stream(&session, QUEUE, 1, Duration::ZERO).await) }).await;
+
+        cluster.nodes().into_iter().for_each(|node| assert!(cluster.kill(node, None, KillMode::Crash, false)));
+        cluster.nodes().into_iter().for_each(|node| cluster.start(node));
+        script.until(|| script.is_serving(script.follower)).await;
+        assert_eq!(script.ready_count(script.follower).await, 1);
+
+        assert_eq!(marks(&script.take(script.follower, QUEUE, 10, Held::ack).await), [(1, true)]);
+    });
+}
+
+#[test]
 fn the_ready_count_is_exact_at_every_node_right_after_each_change() {
     run(|script| async move {
         for (round, node) in [script.leader, script.follower, script.other].into_iter().enumerate() {

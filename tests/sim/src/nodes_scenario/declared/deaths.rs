@@ -63,6 +63,26 @@ fn rejection_and_the_receive_limit_forward_whatever_the_sender_says() {
 }
 
 #[test]
+fn the_reasons_of_dead_letters_name_rejection_and_overflow() {
+    run(|script| async move {
+        script.declare(QueueArguments { max_messages: Some(1), drops_oldest: true, ..forwarding() }).await;
+        script.send(2).await;
+        script.until(|| script.stored(QUEUE) == 1).await;
+        script.take(script.follower, QUEUE, 1, Held::reject).await;
+
+        let queue = forward_queue(QUEUE);
+        let letters = script.take(script.follower, &queue, 2, Held::ack).await;
+        let reasons = script.scenario.cluster.inspect(script.follower, |it| {
+            let record =
+                |letter| it.node.gateway().arrivals().dead_letter(&queue, letter, &Policy::default(), &[].into());
+            letters.iter().filter_map(record).map(|record| record.reason).collect::<Vec<_>>()
+        });
+
+        assert_eq!(reasons.unwrap(), ["oldest message of a full queue", "rejected by a consumer"]);
+    });
+}
+
+#[test]
 fn a_dead_letter_dies_again_in_a_queue_that_forwards() {
     run(|script| async move {
         script.send_with(3, Policy { dead_letter_queue: QUEUE.to_owned(), ..Policy::default() }).await;
