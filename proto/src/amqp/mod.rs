@@ -19,6 +19,8 @@ mod from_tags;
 mod json;
 mod properties;
 mod table;
+#[cfg(test)]
+mod tests;
 mod to_tags;
 mod value;
 pub mod wire;

@@ -7,6 +7,7 @@
 //! `cargo test -p kubemq-fuzz` runs a fixed set of seeds, plus those that have found a bug.
 //! `cargo run --release -p kubemq-fuzz -- --minutes 60` runs new seeds.
 
+mod amqp;
 mod mutate;
 mod protocols;
 mod samples;

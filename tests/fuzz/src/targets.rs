@@ -15,7 +15,7 @@ use kubemq_storage::log::{self, Log};
 use kubemq_storage::snapshot::Snapshots;
 use kubemq_storage::{Entry, EntryKind, LogId, Parts, Vote};
 
-use crate::{protocols, samples};
+use crate::{amqp, protocols, samples};
 
 /// The result of passing bytes to a decoder.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,7 +47,7 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 16] = [
+pub const TARGETS: [Target; 17] = [
     Target { name: "operation", seeds: 30_000, sample: operation, read: read_operation },
     Target { name: "snapshot", seeds: 10_000, sample: samples::snapshot, read: read_snapshot },
     Target { name: "runs", seeds: 5_000, sample: samples::runs, read: read_runs },
@@ -64,6 +64,7 @@ pub const TARGETS: [Target; 16] = [
     Target { name: "peer", seeds: 5_000, sample: protocols::peer, read: protocols::read_peer },
     Target { name: "kafka", seeds: 20_000, sample: protocols::kafka_request, read: protocols::read_kafka_request },
     Target { name: "kafka_batch", seeds: 3_000, sample: protocols::kafka_batch, read: protocols::read_kafka_batch },
+    Target { name: "amqp", seeds: 20_000, sample: amqp::frame, read: amqp::read_frame },
 ];
 
 fn pack(random: &Random) -> Vec<u8> {

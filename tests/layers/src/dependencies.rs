@@ -11,7 +11,7 @@ const NEUTRAL: [&str; 4] = ["kubemq-access", "kubemq-gateway", "kubemq-maintenan
 /// Those libraries. A name also stands for its family, such as `tower-service` and `http-body`.
 const PROTOCOL_LIBRARIES: [&str; 8] = ["axum", "h2", "http", "hyper", "kafka-protocol", "reqwest", "tonic", "tower"];
 
-const PORTS: [&str; 2] = ["kubemq-port-kafka", "kubemq-port-kubemq"];
+const PORTS: [&str; 3] = ["kubemq-port-amqp", "kubemq-port-kafka", "kubemq-port-kubemq"];
 /// The crates that may depend on a port, besides those in `tests`.
 const PORT_USERS: [&str; 3] = ["kubemq-admin", "kubemq-bindings", "kubemq-server"];
 

@@ -184,7 +184,7 @@ impl RabbitMqSource {
         })
     }
 
-    fn item(&self, delivery: Delivery) -> Item {
+    fn item(&self, delivery: Delivery) -> Result<Item, Failure> {
         let exchange = delivery.exchange.as_str();
         let key = delivery.routing_key.as_str();
         let channel = match (self.is_mapped, exchange) {
@@ -205,19 +205,17 @@ impl RabbitMqSource {
             .chain(&delivery_info)
             .map(|(name, value)| ((*name).to_owned(), value.as_str().into()))
             .collect();
-        let kept = delivery_info.into_iter().filter(|(name, value)| match *name {
-            "exchange" | "routing_key" => true,
-            "redelivered" => value == "true",
-            _ => false,
-        });
-        let mut tags: Vec<(String, String)> =
-            properties.into_iter().chain(kept).map(|(name, value)| (format!("rabbitmq.{name}"), value)).collect();
-        if let Some(headers) = delivery.properties.headers() {
-            metadata.insert("headers".into(), properties::table_to_json(headers).to_string().into());
-            properties::push_headers(&mut tags, headers);
+
+        let converted = properties::from_lapin(&delivery.properties)?;
+        if let Some(headers) = &converted.headers {
+            metadata.insert("headers".into(), headers.to_json().to_string().into());
         }
+
+        let mut tags: Vec<(String, String)> = properties::to_tags(exchange, key, converted).into_iter().collect();
+        tags.extend(delivery.redelivered.then(|| ("rabbitmq.redelivered".to_owned(), "true".to_owned())));
+
         let id = delivery.properties.message_id().as_ref().map(|id| format!("rabbitmq:{id}"));
-        Item { metadata: Value::Object(metadata).to_string(), data: delivery.data.into(), channel, tags, id }
+        Ok(Item { metadata: Value::Object(metadata).to_string(), data: delivery.data.into(), channel, tags, id })
     }
 }
 
@@ -231,7 +229,7 @@ impl Feed for RabbitMqSource {
                 let headers = delivery.properties.headers().as_ref();
                 let offset = headers.and_then(|headers| headers.inner().get(STREAM_OFFSET)?.as_long_long_int());
                 let acker = delivery.acker.clone();
-                Ok((self.item(delivery), (acker, offset)))
+                Ok((self.item(delivery)?, (acker, offset)))
             }
             Some(Err(error)) => Err(classify(error).with_context("cannot receive from RabbitMQ")),
             None => Err(Failure::unavailable("RabbitMQ cancelled the consumer; its queue may have been deleted")),

@@ -1,25 +1,33 @@
-//! Maps AMQP 0-9-1 properties and headers to and from tags.
+//! Converts between lapin's message properties and tags, by the mapping in [`kubemq_proto::amqp`].
 //!
-//! A header that is not a string becomes the tag `rabbitmq.json.NAME`. If JSON cannot express its type or its bytes,
-//! the tag `rabbitmq.amqp.NAME` also holds it in the protocol's encoding, from which a target restores it exactly.
+//! lapin's types and ours are converted through their wire encoding.
 
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kubemq_connectors::Failure;
+use bytes::{Bytes, BytesMut};
 use kubemq_connectors::content::Content;
+use kubemq_connectors::{Failure, path};
+use kubemq_proto::amqp::{Envelope, InvalidTag, Properties, Table, TagProblem, TextHeaders, Value};
 use lapin::BasicProperties;
-use lapin::types::generation::gen_value;
-use lapin::types::parsing::parse_value;
-use lapin::types::{AMQPValue, FieldTable, LongString, ShortString};
-use serde_json::{Map, Value};
+use lapin::protocol::basic::{gen_properties, parse_properties};
+use lapin::types::ShortString;
 
 use super::short_string;
-use crate::messaging::tags;
 
 /// The header in which a stream queue states a message's offset. It describes the delivery, not the message.
 pub(crate) const STREAM_OFFSET: &str = "x-stream-offset";
+
+/// The tags that a target ignores, even if they are invalid. They apply only to the server that the message came from.
+const IGNORED_TAGS: [&str; 6] = [
+    "rabbitmq.cluster_id",
+    "rabbitmq.exchange",
+    "rabbitmq.expiration",
+    "rabbitmq.json.x-stream-offset",
+    "rabbitmq.routing_key",
+    "rabbitmq.user_id",
+];
 
 /// Returns a message's properties as strings, under their names in the protocol.
 pub(crate) fn property_strings(properties: &BasicProperties) -> Vec<(&'static str, String)> {
@@ -44,149 +52,137 @@ pub(crate) fn property_strings(properties: &BasicProperties) -> Vec<(&'static st
     .collect()
 }
 
-/// Rebuilds properties from the tags that [`push_headers`] and a source created. All other tags become headers.
-pub(crate) fn from_tags(message_tags: &BTreeMap<String, String>, body: &[u8]) -> Result<BasicProperties, Failure> {
-    let tag = |name: &str| message_tags.get(&format!("rabbitmq.{name}")).map(String::as_str);
-    let declared = Content::from_tags(message_tags, body);
-    let text = |name: &str| tag(name).or(declared.property(name)).map(|value| short_string(name, value)).transpose();
-    let number = |name: &str| {
-        let invalid =
-            || Failure::permanent(format_args!("the tag `rabbitmq.{name}` is not a number in the valid range"));
-        tag(name).map(|value| value.parse::<u64>().map_err(|_| invalid())).transpose()
-    };
-    let small = |name: &str| {
-        let invalid = |_| Failure::permanent(format_args!("the tag `rabbitmq.{name}` is not between 0 and 255"));
-        number(name)?.map(u8::try_from).transpose().map_err(invalid)
-    };
-    let mut properties = BasicProperties::default();
-    macro_rules! set {
-        ($($with:ident = $value:expr;)*) => { $(if let Some(value) = $value { properties = properties.$with(value); })* };
-    }
-    set! {
-        with_delivery_mode = small("delivery_mode")?;
-        with_priority = small("priority")?;
-        with_correlation_id = text("correlation_id")?;
-        with_reply_to = text("reply_to")?;
-        with_message_id = text("message_id")?;
-        with_timestamp = number("timestamp")?;
-        with_type = text("type")?;
-        with_app_id = text("app_id")?;
-        with_content_type = text("content_type")?;
-        with_content_encoding = text("content_encoding")?;
-    }
-    let mut headers = FieldTable::default();
-    for (name, value) in tags::headers(message_tags, "rabbitmq")? {
-        headers.insert(short_string("a header name", &name)?, AMQPValue::LongString(LongString::from(value.to_vec())));
-    }
-    for (tag, value) in message_tags {
-        if let Some(name) = tag.strip_prefix("rabbitmq.json.").filter(|name| *name != STREAM_OFFSET) {
-            let value: Value = serde_json::from_str(value)
-                .map_err(|_| Failure::permanent(format_args!("the tag `{tag}` is not JSON")))?;
-            // The exact form applies only as long as the readable one was not edited.
-            let exact = message_tags.get(&format!("rabbitmq.amqp.{name}")).and_then(|text| decode(text));
-            let exact = exact.filter(|exact| {
-                serde_json::from_str::<Value>(&to_json(exact).to_string()).is_ok_and(|json| json == value)
-            });
-            headers.insert(short_string("a header name", name)?, exact.map_or_else(|| from_json(value), Ok)?);
-        }
-    }
-    if !headers.inner().is_empty() {
-        properties = properties.with_headers(headers);
-    }
-    Ok(properties)
+/// Converts the properties of a delivery.
+pub(crate) fn from_lapin(properties: &BasicProperties) -> Result<Properties, Failure> {
+    Properties::decode(&mut encode(properties).into())
+        .map_err(|error| Failure::permanent(format_args!("the message's headers are invalid: {error}")))
 }
 
-/// Adds headers as tags. Non-string headers get a separate tag prefix, so that a number is restored as a number.
-pub(crate) fn push_headers(message_tags: &mut Vec<(String, String)>, headers: &FieldTable) {
-    for (name, value) in headers {
+/// Returns the tags of a delivery.
+pub(crate) fn to_tags(exchange: &str, routing_key: &str, mut properties: Properties) -> BTreeMap<String, String> {
+    // A message has a single bridge path, even if it passes through different broker products.
+    let mut headers = properties.headers.take().unwrap_or_default();
+    let bridge_path = headers.get(path::TAG).and_then(Value::as_str).map(str::to_owned);
+    if bridge_path.is_some() {
+        headers.remove(path::TAG);
+    }
+
+    let envelope = Envelope {
+        exchange: Bytes::copy_from_slice(exchange.as_bytes()),
+        routing_key: Bytes::copy_from_slice(routing_key.as_bytes()),
+        properties: Properties { headers: unless_empty(headers), cluster_id: None, ..properties },
+    };
+
+    let mut tags = envelope.to_tags_with(TextHeaders::Prefixed);
+    tags.extend(bridge_path.map(|bridge_path| (path::TAG.to_owned(), bridge_path)));
+    tags
+}
+
+/// Rebuilds properties from the tags that a source or the AMQP port created. All other tags become headers.
+pub(crate) fn from_tags(tags: &BTreeMap<String, String>, body: &[u8]) -> Result<BasicProperties, Failure> {
+    let (envelope, invalid) = Envelope::from_tags(tags);
+    let is_fatal = |tag: &&InvalidTag<'_>| tag.problem != TagProblem::Unknown && !IGNORED_TAGS.contains(&tag.name);
+    if let Some(tag) = invalid.iter().find(is_fatal) {
+        return Err(Failure::permanent(tag));
+    }
+
+    let mut properties = Properties { expiration: None, user_id: None, cluster_id: None, ..envelope.properties };
+    let declared = Content::from_tags(tags, body);
+    let copy = |text: &str| Bytes::copy_from_slice(text.as_bytes());
+    properties.content_type = properties.content_type.or_else(|| declared.media_type.map(copy));
+    properties.content_encoding = properties.content_encoding.or_else(|| declared.encoding.map(copy));
+
+    let mut headers = outgoing_headers(&properties.headers.take().unwrap_or_default());
+    check_strings(&mut properties, &mut headers)?;
+    check_names(&headers)?;
+    properties.headers = unless_empty(headers);
+
+    let mut encoded = BytesMut::new();
+    properties.encode(&mut encoded);
+    let (_, converted) = parse_properties(&encoded[..])
+        .map_err(|_| Failure::permanent("the client library cannot send the message's headers"))?;
+
+    Ok(converted)
+}
+
+/// lapin keeps the last header of a name, so typed headers come last and replace a plain tag of the same name.
+fn outgoing_headers(headers: &Table) -> Table {
+    let is_text = |value: &Value| matches!(value, Value::Text(_));
+    let texts = headers.iter().filter(|(_, value)| is_text(value));
+    let others = headers.iter().filter(|(name, value)| !is_text(value) && *name != STREAM_OFFSET);
+
+    texts.chain(others).map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+/// Checks that lapin can send each property. A binary one moves to a header, as it does in a delivery.
+fn check_strings(properties: &mut Properties, headers: &mut Table) -> Result<(), Failure> {
+    let strings = [
+        ("correlation_id", &mut properties.correlation_id),
+        ("reply_to", &mut properties.reply_to),
+        ("message_id", &mut properties.message_id),
+        ("type", &mut properties.kind),
+        ("app_id", &mut properties.app_id),
+        ("content_type", &mut properties.content_type),
+        ("content_encoding", &mut properties.content_encoding),
+    ];
+
+    for (name, property) in strings {
+        let Some(value) = property else { continue };
+        if let Ok(text) = std::str::from_utf8(value) {
+            short_string(name, text)?;
+        } else {
+            headers.insert(&format!("x-kubemq-base64-{name}"), STANDARD.encode(value).as_str());
+            *property = None;
+        }
+    }
+
+    Ok(())
+}
+
+/// Checks that lapin can send the names in a table, and in the tables inside it.
+fn check_names(table: &Table) -> Result<(), Failure> {
+    fn check_value(value: &Value) -> Result<(), Failure> {
         match value {
-            AMQPValue::LongString(text) => {
-                tags::push_header(message_tags, "rabbitmq", name.as_str(), 0, text.as_bytes())
-            }
-            other => {
-                let json = to_json(other).to_string();
-                let restored = serde_json::from_str(&json).ok().and_then(|json| from_json(json).ok());
-                if restored.as_ref() != Some(other) {
-                    message_tags.push((format!("rabbitmq.amqp.{name}"), STANDARD.encode(encode(other))));
-                }
-                message_tags.push((format!("rabbitmq.json.{name}"), json));
-            }
+            Value::Table(table) => check_names(table),
+            Value::Array(values) => values.iter().try_for_each(check_value),
+            _ => Ok(()),
         }
     }
+
+    for (name, value) in table.iter() {
+        let name = std::str::from_utf8(name).map_err(|_| Failure::permanent("a header name is not UTF-8"))?;
+        short_string("a header name", name)?;
+        check_value(value)?;
+    }
+
+    Ok(())
 }
 
-/// Returns an upper bound for the size of the frame that carries these properties.
+fn unless_empty(headers: Table) -> Option<Table> {
+    (!headers.is_empty()).then_some(headers)
+}
+
+/// Returns the size of the frame that carries these properties.
 pub(crate) fn frame_bytes(properties: &BasicProperties) -> usize {
-    /// The frame's own fields, the flags, the fixed-size properties and the length prefixes.
-    const OVERHEAD: usize = 48;
-    let headers = properties.headers().iter().flatten();
-    let headers: usize = headers.map(|(name, value)| 1 + name.as_str().len() + encode(value).len()).sum();
-    OVERHEAD + headers + property_strings(properties).iter().map(|(_, value)| value.len()).sum::<usize>()
+    /// The frame's own fields, the class, the weight and the size of the body.
+    const OVERHEAD: usize = 20;
+
+    OVERHEAD + encode(properties).len()
 }
 
-fn encode(value: &AMQPValue) -> Vec<u8> {
-    gen_value(value)(Vec::new().into()).map(|written| written.write).unwrap_or_default()
-}
-
-fn decode(text: &str) -> Option<AMQPValue> {
-    let bytes = STANDARD.decode(text).ok()?;
-    parse_value(bytes.as_slice()).ok().map(|(_, value)| value)
-}
-
-/// Converts a table to JSON.
-pub(crate) fn table_to_json(table: &FieldTable) -> Value {
-    Value::Object(table.into_iter().map(|(name, value)| (name.to_string(), to_json(value))).collect::<Map<_, _>>())
-}
-
-fn to_json(value: &AMQPValue) -> Value {
-    match value {
-        AMQPValue::Boolean(value) => (*value).into(),
-        AMQPValue::ShortShortInt(value) => (*value).into(),
-        AMQPValue::ShortShortUInt(value) => (*value).into(),
-        AMQPValue::ShortInt(value) => (*value).into(),
-        AMQPValue::ShortUInt(value) => (*value).into(),
-        AMQPValue::LongInt(value) => (*value).into(),
-        AMQPValue::LongUInt(value) => (*value).into(),
-        AMQPValue::LongLongInt(value) => (*value).into(),
-        AMQPValue::Float(value) => (*value).into(),
-        AMQPValue::Double(value) => (*value).into(),
-        AMQPValue::DecimalValue(value) => (f64::from(value.value) / 10_f64.powi(i32::from(value.scale))).into(),
-        AMQPValue::ShortString(value) => value.as_str().into(),
-        AMQPValue::LongString(value) => String::from_utf8_lossy(value.as_bytes()).into(),
-        AMQPValue::FieldArray(values) => values.as_slice().iter().map(to_json).collect(),
-        AMQPValue::Timestamp(value) => (*value).into(),
-        AMQPValue::FieldTable(table) => table_to_json(table),
-        AMQPValue::ByteArray(value) => String::from_utf8_lossy(value.as_slice()).into(),
-        AMQPValue::Void => Value::Null,
-    }
-}
-
-fn from_json(value: Value) -> Result<AMQPValue, Failure> {
-    Ok(match value {
-        Value::Null => AMQPValue::Void,
-        Value::Bool(value) => AMQPValue::Boolean(value),
-        Value::Number(value) => match value.as_i64() {
-            Some(value) => AMQPValue::LongLongInt(value),
-            None => AMQPValue::Double(value.as_f64().unwrap_or_default()),
-        },
-        Value::String(value) => AMQPValue::LongString(value.into()),
-        Value::Array(values) => {
-            let values: Result<Vec<AMQPValue>, Failure> = values.into_iter().map(from_json).collect();
-            AMQPValue::FieldArray(values?.into())
-        }
-        Value::Object(values) => {
-            let mut table = FieldTable::default();
-            for (name, value) in values {
-                table.insert(short_string("a header name", &name)?, from_json(value)?);
-            }
-            AMQPValue::FieldTable(table)
-        }
-    })
+fn encode(properties: &BasicProperties) -> Vec<u8> {
+    gen_properties(properties)(Vec::new().into()).map(|written| written.write).unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
+    use lapin::types::{AMQPValue, FieldTable};
+
     use super::*;
+
+    fn tags_of(properties: &BasicProperties) -> BTreeMap<String, String> {
+        to_tags("x", "key", from_lapin(properties).unwrap())
+    }
 
     #[test]
     fn properties_round_trip_through_tags() {
@@ -207,19 +203,14 @@ mod tests {
             .with_priority(7)
             .with_timestamp(1_700_000_000)
             .with_type("order".into());
-        let mut tags = vec![("rabbitmq.exchange".to_owned(), "x".to_owned())];
-        tags.extend(property_strings(&properties).into_iter().map(|(name, value)| (format!("rabbitmq.{name}"), value)));
-        push_headers(&mut tags, &headers);
-        assert_eq!(from_tags(&tags.into_iter().collect(), b"").unwrap(), properties);
+        assert_eq!(from_tags(&tags_of(&properties), b"").unwrap(), properties);
     }
 
     #[test]
     fn edited_header_is_sent_as_edited() {
         let mut headers = FieldTable::default();
         headers.insert("tries".into(), AMQPValue::LongInt(1));
-        let mut tags = Vec::new();
-        push_headers(&mut tags, &headers);
-        let mut tags: BTreeMap<String, String> = tags.into_iter().collect();
+        let mut tags = tags_of(&BasicProperties::default().with_headers(headers.clone()));
         tags.insert("rabbitmq.json.tries".into(), "2".into());
         headers.insert("tries".into(), AMQPValue::LongLongInt(2));
         assert_eq!(from_tags(&tags, b"").unwrap().headers(), &Some(headers));
@@ -231,5 +222,32 @@ mod tests {
         let invalid = |name, value| from_tags(&tags(name, value), b"").unwrap_err().to_string();
         assert_eq!(invalid("rabbitmq.priority", "300"), "the tag `rabbitmq.priority` is not between 0 and 255");
         assert!(invalid("rabbitmq.reply_to", &"x".repeat(256)).contains("255 bytes"));
+    }
+
+    #[test]
+    fn text_headers_are_prefixed_except_for_the_bridge_path() {
+        let mut headers = FieldTable::default();
+        for name in ["region", "version.2", path::TAG] {
+            headers.insert(name.into(), AMQPValue::LongString("a".into()));
+        }
+
+        let tags = tags_of(&BasicProperties::default().with_headers(headers).with_cluster_id("c".into()));
+        let expected = ["rabbitmq.exchange", "rabbitmq.h.region", "rabbitmq.h.version.2.0", "rabbitmq.routing_key"];
+        assert_eq!(tags.into_keys().collect::<Vec<_>>(), [&expected[..], &[path::TAG]].concat());
+    }
+
+    #[test]
+    fn tags_that_describe_the_first_delivery_are_not_sent() {
+        let names = ["expiration", "user_id", "routing_key", "redelivered", "json.x-stream-offset", "other"];
+        let tags = names.map(|name| (format!("rabbitmq.{name}"), "1".repeat(300))).into();
+        assert_eq!(from_tags(&tags, b"").unwrap(), BasicProperties::default());
+    }
+
+    #[test]
+    fn binary_property_is_sent_as_a_base64_header() {
+        let tags = [("rabbitmq.correlation_id64".to_owned(), "////".to_owned())].into();
+        let mut headers = FieldTable::default();
+        headers.insert("x-kubemq-base64-correlation_id".into(), AMQPValue::LongString("////".into()));
+        assert_eq!(from_tags(&tags, b"").unwrap(), BasicProperties::default().with_headers(headers));
     }
 }

@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kubemq_proto::amqp::wire::{self, Field};
 use kubemq_proto::amqp::{DecodeError, Properties};
 
-use super::Method;
+use super::{BasicPublish, Method};
 
 const METHOD: u8 = 1;
 const CONTENT_HEADER: u8 = 2;
@@ -90,6 +90,7 @@ impl FrameError {
     pub fn method_id(&self) -> (u16, u16) {
         match self {
             Self::Method { id, .. } => *id,
+            Self::ContentClass(_) => BasicPublish::ID,
             _ => (0, 0),
         }
     }
@@ -185,4 +186,32 @@ fn put_frame(out: &mut BytesMut, kind: u8, channel: u16, put_payload: impl FnOnc
     out.put_u16(channel);
     wire::put_sized(out, put_payload);
     out.put_u8(FRAME_END);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn content_is_split_at_the_limit_and_taken_only_when_complete() {
+        let mut written = BytesMut::new();
+        put_content(&mut written, 7, &Properties::default(), &[1; 113], 64);
+
+        let mut buffer = BytesMut::new();
+        let mut frames = Vec::new();
+        for byte in written {
+            buffer.put_u8(byte);
+            frames.extend(take_frame(&mut buffer, 64).unwrap());
+        }
+
+        let header = Frame::Header { body_size: 113, properties: Properties::default() };
+        let body = |length| (7, Frame::Body(vec![1; length].into()));
+        assert_eq!(frames, [(7, header), body(56), body(56), body(1)]);
+    }
+
+    #[test]
+    fn oversized_frame_is_rejected_before_it_arrives() {
+        let mut buffer = BytesMut::from(&[BODY, 0, 1, 0, 0, 0, 65][..]);
+        assert_eq!(take_frame(&mut buffer, 64), Err(FrameError::TooLarge { kind: BODY, size: 65, limit: 64 }));
+    }
 }

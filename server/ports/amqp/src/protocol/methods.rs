@@ -57,6 +57,11 @@ macro_rules! methods {
             $(#[doc = concat!("`", $name, "`")] $method($method),)*
         }
 
+        /// The ids of each method, and the types of its fields including the reserved ones. The fuzzer builds frames from it.
+        pub const LAYOUTS: &[((u16, u16), &[&str])] = &[$(
+            ($method::ID, &[$($(stringify!($before),)+)? $(stringify!($kind),)* $($(stringify!($after),)+)?]),
+        )*];
+
         impl Method {
             /// Returns the class id and the method id.
             #[must_use]
