@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use kubemq_access::port::{Listening, Port};
 use kubemq_admin as admin;
 use kubemq_admin::PortMetrics;
+use kubemq_port_amqp::AmqpPort;
 use kubemq_port_kafka::{Kafka, KafkaPort};
 use kubemq_port_kubemq::{GrpcOptions, GrpcPort, RestPort};
 use kubemq_runtime::Clock;
@@ -17,7 +18,9 @@ use crate::config::{self, Config};
 pub(crate) type Topics = Kafka;
 
 /// The settings of the ports whose values clients can observe, so that they should be the same on all nodes.
-pub(crate) const COMPARED_SETTINGS: [&str; 6] = [
+pub(crate) const COMPARED_SETTINGS: [&str; 8] = [
+    "amqp.maxMessageBytes",
+    "amqp.virtualHosts",
     "grpc.bodyLimit",
     "rest.bodyLimit",
     "kafka.autoCreateTopics",
@@ -54,6 +57,7 @@ pub(crate) struct Ports {
     grpc: GrpcPort,
     rest: RestPort,
     kafka: KafkaPort,
+    amqp: AmqpPort,
 }
 
 impl Ports {
@@ -77,12 +81,12 @@ impl Ports {
             grpc: grpc.clone(),
         };
 
-        Self { grpc, rest, kafka: KafkaPort::new(config.kafka.clone()) }
+        Self { grpc, rest, kafka: KafkaPort::new(config.kafka.clone()), amqp: AmqpPort::new(config.amqp.clone()) }
     }
 
     /// Returns the ports in the order of the ready line.
-    pub(crate) fn all(&self) -> [&dyn Port; 3] {
-        [&self.grpc, &self.rest, &self.kafka]
+    pub(crate) fn all(&self) -> [&dyn Port; 4] {
+        [&self.grpc, &self.rest, &self.kafka, &self.amqp]
     }
 
     /// Returns the service of topics and groups, once a node has started.
@@ -110,7 +114,11 @@ impl Ports {
         PortMetrics {
             host: config.host.clone(),
             durations: self.grpc.durations().clone(),
-            connections: vec![("grpc", self.grpc.connections().clone()), ("kafka", self.kafka.connections().clone())],
+            connections: vec![
+                ("grpc", self.grpc.connections().clone()),
+                ("kafka", self.kafka.connections().clone()),
+                ("amqp", self.amqp.connections().clone()),
+            ],
         }
     }
 }

@@ -13,6 +13,7 @@
 //! | `bucket/claim`, `bucket/suspended` | The cluster's claim to its bucket, and that a hold has suspended it |
 //! | `jobs/…` | Running and ended jobs |
 //! | `members/ID/KIND` | What a member publishes about itself. The leader removes those of former members |
+//! | `members/ID/amqp` | Its revision is the owner of the node's consumers and exclusive queues |
 //! | `bindings/NAME` | A binding that was defined through the API |
 //! | `binding-state/…` | A value that a binding needs after a restart, such as an offset, or its current owner |
 //! | `rules/KIND/PATTERN` | A channel rule that was defined through the API |

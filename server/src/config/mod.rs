@@ -20,6 +20,7 @@ use kubemq_maintenance::retention::Retention;
 use kubemq_management::backup::BackupSchedule;
 use kubemq_management::schedules::Schedule;
 use kubemq_policy::rules::Rule;
+use kubemq_port_amqp::AmqpSettings;
 use kubemq_port_kafka::KafkaSettings;
 use kubemq_proto::subscribe::CompatibilityMode;
 use kubemq_proto::validate::QueueLimits;
@@ -35,6 +36,7 @@ use self::list::FileList;
 use crate::cluster::Cluster;
 
 pub(crate) mod admin_keys;
+mod amqp;
 mod backup;
 pub mod bindings;
 pub mod bucket;
@@ -98,6 +100,8 @@ pub struct Config {
     pub rest: RestListener,
     /// The Kafka port; `None` if it is off.
     pub kafka: Option<KafkaSettings>,
+    /// The AMQP port; `None` if it is off.
+    pub amqp: Option<AmqpSettings>,
     /// The HTTP management API.
     pub api: Api,
     /// Logging.

@@ -19,6 +19,8 @@ impl Route {
     pub const GROUPS: Self = Self(0);
     /// Settlements whose transaction may be on another node. They also keep the wire form of version 0.7.0.
     pub const SETTLEMENTS: Self = Self(1);
+    /// Asks a node for the registration under which its connections hold consumers and exclusive queues.
+    pub const REGISTRATION: Self = Self(2);
 }
 
 /// A request from a port to the same port on another node. Its response is optional bytes.

@@ -19,7 +19,7 @@ keys! {
         env: &["CONNECTORS_GRPC_BIND_ADDRESS", "GRPC_BIND_ADDRESS"],
         kind: Kind::Address,
         default: "::",
-        doc: "The address that gRPC, REST and Kafka listen on: :: for all interfaces, 0.0.0.0 for all IPv4 interfaces, \
+        doc: "The address that gRPC, REST, Kafka and AMQP listen on: :: for all interfaces, 0.0.0.0 for all IPv4 interfaces, \
              127.0.0.1 for localhost only. Until it is set, a broker without authentication rejects callers on other \
              machines. The variable KUBEMQ_DEFAULT_BIND_ADDRESS, which the image sets to ::, counts as its value if \
              it has no other.",

@@ -34,6 +34,7 @@ macro_rules! keys {
     };
 }
 
+mod amqp;
 mod backup;
 mod bucket;
 mod cluster;
@@ -46,6 +47,7 @@ mod security;
 mod store;
 mod telemetry;
 
+pub use self::amqp::*;
 pub use self::backup::*;
 pub use self::bucket::*;
 pub use self::cluster::*;
@@ -66,6 +68,7 @@ pub fn all() -> impl Iterator<Item = &'static Key> {
         backup::SECTION,
         listeners::SECTION,
         kafka::SECTION,
+        amqp::SECTION,
         security::SECTION,
         routing::SECTION,
         cluster::SECTION,
