@@ -74,6 +74,12 @@ pub fn has_empty_token(name: &str) -> bool {
     name.starts_with('.') || name.contains("..")
 }
 
+/// Returns whether a message may have neither metadata nor a body, given a function that tells which tags it has. Kafka
+/// and AMQP allow that, and their messages must survive an export or a bridge.
+pub fn may_be_empty(has_tag: impl Fn(&str) -> bool) -> bool {
+    crate::kafka::is_record(&has_tag) || crate::amqp::was_published(&has_tag)
+}
+
 /// Returns whether a message of this size still fits within the limit after delivery adds its attributes and ids.
 #[must_use]
 pub fn is_deliverable(bytes: usize, max_message_bytes: usize) -> bool {

@@ -48,6 +48,11 @@ pub struct Envelope {
     pub properties: Properties,
 }
 
+/// Returns whether a message was published over AMQP, given a function that tells which tags it has.
+pub(crate) fn was_published(has_tag: impl Fn(&str) -> bool) -> bool {
+    has_tag("rabbitmq.routing_key") || has_tag("rabbitmq.routing_key64")
+}
+
 /// Returns the name without its suffix, if it ends like `name.1`.
 fn without_repetition(name: &str) -> Option<&str> {
     let (name, number) = name.rsplit_once('.')?;

@@ -55,7 +55,7 @@ pub struct Record {
 
 /// Returns whether a message was a record, given a function that tells which tags it has. Unlike other messages, a
 /// record may be empty.
-pub fn is_record(has_tag: impl Fn(&str) -> bool) -> bool {
+pub(crate) fn is_record(has_tag: impl Fn(&str) -> bool) -> bool {
     has_tag(TOMBSTONE_TAG) || has_tag(TIMESTAMP_TAG)
 }
 

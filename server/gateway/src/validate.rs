@@ -4,10 +4,9 @@
 //! in a certain order.
 
 use kubemq_formats::{Enqueue, Message, Request, Response, Subscriber};
-use kubemq_proto::kafka::is_record;
 use kubemq_proto::subscribe::Position;
 use kubemq_proto::validate::{
-    MANAGEMENT_CHANNEL, MAX_NAME_BYTES, MAX_SUBJECT_BYTES, QueueLimits, has_empty_token, is_deliverable,
+    MANAGEMENT_CHANNEL, MAX_NAME_BYTES, MAX_SUBJECT_BYTES, QueueLimits, has_empty_token, is_deliverable, may_be_empty,
 };
 use kubemq_proto::view::{MessageView, PolicyView};
 
@@ -98,7 +97,7 @@ fn is_blank(character: char) -> bool {
 }
 
 fn has_content(message: &Message) -> bool {
-    !message.metadata.is_empty() || !message.body.is_empty() || is_record(|name| message.tags.contains_key(name))
+    !message.metadata.is_empty() || !message.body.is_empty() || may_be_empty(|name| message.tags.contains_key(name))
 }
 
 fn length(name: &str, max_bytes: usize, invalid: Error) -> Result<(), Error> {

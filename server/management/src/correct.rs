@@ -9,7 +9,7 @@ use kubemq_formats::{Enqueue, Message};
 use kubemq_gateway::send::{DeadLetter, Original};
 use kubemq_gateway::{AsOf, Delivery, Error, Session, validate};
 use kubemq_policy::access::Action;
-use kubemq_proto::kafka::is_record;
+use kubemq_proto::validate::may_be_empty;
 use kubemq_replica::dispatch::Reserved;
 
 use crate::audit::{self, AuditEvent};
@@ -178,7 +178,7 @@ impl Correction {
         }
         let body = self.body.unwrap_or(message.body);
         let metadata = self.metadata.unwrap_or(message.metadata);
-        if body.is_empty() && metadata.is_empty() && !is_record(|name| message.tags.contains_key(name)) {
+        if body.is_empty() && metadata.is_empty() && !may_be_empty(|name| message.tags.contains_key(name)) {
             return Err(Error::EmptyMessage);
         }
         Ok(Message { channel, metadata, body, ..message })

@@ -14,8 +14,8 @@ use kubemq_gateway::Error;
 use kubemq_management::import::{self, MAX_IMPORTED_MESSAGES};
 use kubemq_management::scan::StoredMessage;
 use kubemq_management::state::{catch_up, partition_count};
-use kubemq_proto::kafka::{is_record, placement};
-use kubemq_proto::validate::{QueueLimits, is_deliverable};
+use kubemq_proto::kafka::placement;
+use kubemq_proto::validate::{QueueLimits, is_deliverable, may_be_empty};
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Map, Value};
 
@@ -209,7 +209,7 @@ impl Importer {
     pub(super) fn read(&self, line: &RawValue) -> Result<Enqueue, Problem> {
         let mut line = parse_line(line)?;
         let body = send::body(line.body, line.body_base64)?.unwrap_or_default();
-        if body.is_empty() && line.metadata.is_empty() && !is_record(|name| line.tags.contains_key(name)) {
+        if body.is_empty() && line.metadata.is_empty() && !may_be_empty(|name| line.tags.contains_key(name)) {
             return Err(Problem::invalid("/body", format!("{}; {OWN_JSON_ADVICE}", Error::EmptyMessage)));
         }
         if !is_deliverable(body.len(), self.max_message_bytes) {

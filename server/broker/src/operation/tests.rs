@@ -4,7 +4,7 @@ use super::*;
 use crate::codec::DecodeError;
 use crate::groups::Group;
 use crate::levels::NEWEST_LEVEL;
-use crate::limits::{ENTRY_BOUND, MAX_PACK_PARTS, MAX_PRIORITY, MAX_RULE_PRIORITY};
+use crate::limits::{ENTRY_BOUND, MAX_PACK_PARTS, MAX_RULE_PRIORITY};
 use crate::name::NameError;
 use crate::objects::{ObjectId, PackObject};
 use crate::options::{Cause, Death, Dedup, DeliveryOrder, QueueKey, RecordOptions};
@@ -53,7 +53,7 @@ fn job_examples() -> Vec<Operation> {
     examples.push(Operation::Chain { steps: examples.iter().take(2).cloned().map(Step::Run).collect() });
 
     let fair = |priority| DeliveryOrder::Fair { key, priority };
-    for order in [DeliveryOrder::Key(key), fair(0), fair(MAX_RULE_PRIORITY), DeliveryOrder::Priority(MAX_PRIORITY)] {
+    for order in [DeliveryOrder::Key(key), fair(0), fair(MAX_RULE_PRIORITY)] {
         for options in [longest_options(order), PublishOptions { order, ..PublishOptions::default() }] {
             examples.push(Operation::Publish {
                 kind: Kind::Queue,
@@ -145,6 +145,11 @@ fn general_examples() -> Vec<Operation> {
             ],
         },
         Operation::Create { kind: Kind::Queries, channel: name("q") },
+        Operation::PutDocuments {
+            kind: Kind::Exchange,
+            channel: name("x"),
+            documents: vec![("a".into(), Bytes::new())],
+        },
         Operation::Delete { kind: Kind::Events, channel: name("é") },
         Operation::Purge { kind: Kind::Queue, channel: name("q"), upto: 99, in_flight: sequences },
         Operation::Tick,
@@ -491,8 +496,8 @@ fn invalid_input_gives_a_specific_error() {
         (&[4, 2, 7, 1, 0], DecodeError::UnknownReason(7)),
         (&[1, 2, 1, 1, b'a', 0, 0, 128, 0, 2], DecodeError::Number),
         (&[1, 2, 1, 1, b'a', 0, 0, 64, 1, 0], DecodeError::Number),
-        (&[1, 2, 1, 1, b'a', 0, 0, 8, 10, 0], DecodeError::Number),
-        (&[1, 2, 1, 1, b'a', 0, 0, 8, 64, 5, 0, 0, 0, 0, 0, 0, 0, 0, 0], DecodeError::Number),
+        (&[1, 2, 1, 1, b'a', 0, 0, 8, 150, 0], DecodeError::Number),
+        (&[1, 2, 1, 1, b'a', 0, 0, 8, 192, 5, 0, 0, 0, 0, 0, 0, 0, 0, 0], DecodeError::Number),
         (&[58, 1, 5, 6], DecodeError::UnknownCode(6)),
         (&[58, 1, 5, 1, 0, 4, 0], DecodeError::Number),
         (&[21, 1, 5, 0x81, 0x20], DecodeError::TooMany),

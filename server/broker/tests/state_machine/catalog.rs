@@ -108,7 +108,9 @@ fn a_chain_runs_up_to_the_first_rejection() {
     assert!(matches!(broker.apply(ack_and_send(1)), Outcome::Stored { sequence: 1, .. }));
     assert_eq!(broker.apply(ack_and_send(1)), CONFLICT);
     assert_eq!((broker.unsettled("in"), broker.unsettled("out")), (vec![2], vec![1]));
-    assert_eq!(Operation::decode_message(&ack_and_send(1).to_bytes()), Ok(Some(publish("out", 0, 0, 3))));
+    let message = Operation::decode_message(&publish("out", 0, 0, 3).to_bytes()).unwrap().unwrap();
+    assert_eq!((&message.channel, message.message.len()), (&Some(name("out")), 3));
+    assert_eq!(Operation::decode_message(&ack_and_send(1).to_bytes()), Ok(Some(message)));
 
     let guard = Step::Revision { name: name("job"), revision: 0 };
     let steps = [Step::Run(put("job", None, "1")), guard, Step::Run(put("later", None, "1"))];

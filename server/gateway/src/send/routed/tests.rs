@@ -198,6 +198,20 @@ async fn native_clients_use_a_reserved_queue_but_cannot_create_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_empty_message_can_be_received_and_sent_again_by_a_native_client() {
+    let (node, queues) = start_with([("q", Value::Null)]).await;
+    let mut empty = routed(&queues, 0);
+    empty.message.tags = kubemq_proto::amqp::Envelope::default().to_tags();
+    store(&node.session(), vec![empty]).await;
+
+    let received = take(&node, "q").await.messages::<Dequeued>().unwrap().remove(0);
+    let published = node.session().sender().send(received.message.into()).await;
+
+    assert_eq!(published.result.err(), None);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_forwarded_message_passes_a_full_quota_and_is_a_dead_letter_only_where_it_stays() {
     let (node, queues) =
         start_with([("from", Value::Null), ("parked", Value::Null), ("retry", json!({"maxAge": "1h"}))]).await;
