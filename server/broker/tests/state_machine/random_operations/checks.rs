@@ -36,6 +36,7 @@ pub(super) fn check_applied(applied: &Applied, outcomes: &[BatchOutcome], change
             }
             Effect::DocumentsChanged { .. } | Effect::DeclarationsChanged => seen.documents.push(effect.clone()),
             Effect::TimerSet { .. }
+            | Effect::Expiring { .. }
             | Effect::CursorReset { .. }
             | Effect::GroupRewound { .. }
             | Effect::Sealed { .. }
