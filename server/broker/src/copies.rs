@@ -278,6 +278,11 @@ impl Copies {
         self.0.as_ref().map(|table| table.keyed).unwrap_or_default()
     }
 
+    /// Returns the memory that `count` of the copies use.
+    pub(crate) fn share_of_bytes(&self, count: u32) -> u64 {
+        if count == 0 { 0 } else { self.index_bytes() * u64::from(count) / self.count() }
+    }
+
     /// Returns the memory used by the copies.
     pub(crate) fn index_bytes(&self) -> u64 {
         let Some(table) = &self.0 else { return 0 };

@@ -218,6 +218,13 @@ struct RareParts {
     documents: ChannelDocuments,
 }
 
+impl ChannelDocuments {
+    /// Returns the documents of a channel, to change them.
+    pub(crate) fn of(channel: &mut Channel) -> &mut Self {
+        &mut channel.rare.get_or_insert_default().documents
+    }
+}
+
 impl ChannelId {
     /// Returns the log entry that created the channel.
     #[must_use]
@@ -420,10 +427,6 @@ impl Channel {
         self.rare.as_ref().map_or(&EMPTY, |rare| &rare.documents)
     }
 
-    pub(crate) fn documents_mut(&mut self) -> &mut ChannelDocuments {
-        &mut self.rare.get_or_insert_default().documents
-    }
-
     /// Returns the delivery order of a message.
     #[must_use]
     pub fn order(&self, sequence: u64) -> DeliveryOrder {
@@ -563,17 +566,13 @@ impl Channel {
     /// Returns the memory used by messages with a key, a priority, a backoff, a wait or a lease.
     #[must_use]
     pub fn key_bytes(&self) -> u64 {
-        self.ordered_bytes() + self.failed_deliveries.key_bytes() + self.jobs.bytes()
+        self.copies.share_of_bytes(self.ordered) + self.failed_deliveries.key_bytes() + self.jobs.bytes()
     }
 
     /// Returns the memory used by copies without a key or a priority.
     #[must_use]
     pub fn copy_bytes(&self) -> u64 {
-        self.copies.index_bytes() - self.ordered_bytes()
-    }
-
-    fn ordered_bytes(&self) -> u64 {
-        if self.ordered == 0 { 0 } else { self.copies.index_bytes() * u64::from(self.ordered) / self.copies.count() }
+        self.copies.index_bytes() - self.copies.share_of_bytes(self.ordered)
     }
 
     /// Makes a new channel start at sequence `first`.

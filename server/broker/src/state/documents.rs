@@ -6,6 +6,7 @@ use super::queue::Destination;
 use super::records::FULL_RECORD_BYTES;
 use super::{ApplyContext, State};
 use crate::channel::Channel;
+use crate::channel_documents::ChannelDocuments;
 use crate::codec::{put_slice, take_bytes};
 use crate::effect::{Effect, OperationError, Outcome};
 use crate::levels::Feature;
@@ -28,7 +29,7 @@ pub(super) fn put(
     }
 
     state.update_channel(id, |channel| {
-        let own = channel.documents_mut();
+        let own = ChannelDocuments::of(channel);
         let was_empty = own.is_empty();
         for (name, value) in documents {
             own.put(name, value);
@@ -78,7 +79,7 @@ pub(crate) fn read(record: &mut Bytes, channel: &mut Channel) -> Option<()> {
         let name = take_bytes(record).ok()?;
         let value = take_bytes(record).ok().filter(|value| !value.is_empty() && fits(&name, value))?;
 
-        channel.documents_mut().put(&name, &value);
+        ChannelDocuments::of(channel).put(&name, &value);
     }
     Some(())
 }
