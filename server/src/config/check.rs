@@ -163,7 +163,7 @@ impl Checked {
             },
             rest: self.rest(),
             kafka: None,
-            amqp: super::amqp::listener(self),
+            amqp: super::amqp::listener(&self),
             api: Api {
                 address: self.address(&keys::API_BIND, &keys::API_PORT),
                 socket: self.optional(&keys::API_SOCKET).map(Into::into),
