@@ -32,6 +32,7 @@ class Application:
 
     def start(self, name, command):
         self.processes.append(Process(self.scope, name, command, self.environment))
+        return self.processes[-1]
 
     def output(self):
         return "".join(process.log.read_text(errors="replace") for process in self.processes)
@@ -44,7 +45,11 @@ class Application:
 
     def wait_for_progress(self):
         earlier = self.ids("confirmed")
-        self.scope.wait("progress", lambda: len(self.ids("confirmed") & self.ids("done") - earlier) >= PROGRESS_MESSAGES)
+
+        def has_progressed():
+            return len((self.ids("confirmed") - earlier) & self.ids("done")) >= PROGRESS_MESSAGES
+
+        self.scope.wait("progress", has_progressed)
 
     def survive_faults(self):
         self.wait_for_progress()
@@ -78,13 +83,30 @@ def test_spring(scope, broker, _options):
     application.survive_faults()
 
 
+def supervise(scope, worker):
+    """If a lost connection makes kombu 5.7.0 fail to reset its event loop, the worker never receives a task again."""
+    handled = 0
+
+    def restart_if_stuck():
+        nonlocal handled
+        failures = worker.log.read_text(errors="replace").count("Error cleaning up after event loop")
+        if failures > handled:
+            handled = failures
+            note("restarting the worker, whose event loop has failed")
+            worker.kill()
+            worker.start()
+
+    scope.monitors.append(restart_if_stuck)
+
+
 def test_celery(queue_type, scope, broker, _options):
     variables = {"QUEUE_TYPE": queue_type, "PYTHONPATH": str(CLIENTS), "PYTHONPYCACHEPREFIX": "python/cache"}
     application = Application(scope, broker, C_FORCE_ROOT="1", **variables)
     python = ["python/bin/python", "-u"]
     client = [*python, CLIENTS / "celery_client.py"]
+    worker = [*python, "-m", "celery", "--app=celery_tasks", "worker", "--concurrency=1"]
 
-    application.start("worker", [*python, "-m", "celery", "--app=celery_tasks", "worker", "--concurrency=1"])
+    supervise(scope, application.start("worker", worker))
     application.wait_for_line("worker is ready")
     output_of([*client, "check"], application.environment)
 

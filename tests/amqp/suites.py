@@ -95,5 +95,10 @@ def test_aio_pika(scope, broker, options):
     if status not in (0, 1):
         raise Failure(f"pytest did not run all tests, and exited with {status}")
 
-    results = [python_result(case) for case in ElementTree.parse(report).iter("testcase")]
+    # A case that fails and then fails to clean up is reported twice.
+    cases = {}
+    for case in ElementTree.parse(report).iter("testcase"):
+        cases.setdefault((case.get("classname"), case.get("name")), case)
+
+    results = [python_result(case) for case in cases.values()]
     compare(scope, results, expected_results("aio-pika", broker), options)

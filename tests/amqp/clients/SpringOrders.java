@@ -47,9 +47,10 @@ public class SpringOrders {
     @Bean
     CachingConnectionFactory connectionFactory() {
         List<URI> urls = Arrays.stream(System.getenv("AMQP_URLS").split(";")).map(URI::create).toList();
+        var addresses = urls.stream().map(url -> url.getAuthority().replaceAll(".*@", ""));
 
         var factory = new CachingConnectionFactory(URI.create(urls.get(0).toString().replaceAll("/$", "/%2F")));
-        factory.setAddresses(urls.stream().map(url -> url.getAuthority().replaceAll(".*@", "")).collect(Collectors.joining(",")));
+        factory.setAddresses(addresses.collect(Collectors.joining(",")));
         factory.setAddressShuffleMode(AddressShuffleMode.NONE);
         factory.setPublisherConfirmType(CachingConnectionFactory.ConfirmType.CORRELATED);
         return factory;
@@ -68,8 +69,9 @@ public class SpringOrders {
         Queue requests = QueueBuilder.durable(PREFIX + "-requests").build();
         Queue jobs = deadLettering("-jobs", "-waiting").build();
         Queue waiting = deadLettering("-waiting", "-jobs").ttl(200).build();
+        var binding = BindingBuilder.bind(orders).to(exchange).with("order.#");
 
-        return new Declarables(exchange, orders, requests, jobs, waiting, BindingBuilder.bind(orders).to(exchange).with("order.#"));
+        return new Declarables(exchange, orders, requests, jobs, waiting, binding);
     }
 
     static QueueBuilder deadLettering(String name, String target) {
@@ -152,7 +154,9 @@ public class SpringOrders {
 
     public static void main(String[] arguments) {
         try {
-            var connections = new AnnotationConfigApplicationContext(SpringOrders.class).getBean(ConnectionFactory.class);
+            var context = new AnnotationConfigApplicationContext(SpringOrders.class);
+            var connections = context.getBean(ConnectionFactory.class);
+
             check(connections);
             publish(connections);
             check(connections);

@@ -60,8 +60,8 @@ class Connection:
 
         table = wire.encode("F", {"LOGIN": self.user, "PASSWORD": self.password})[4:]
         response = table if mechanism == "AMQPLAIN" else f"\0{self.user}\0{self.password}"
-        properties = {"capabilities": capabilities}
-        self.write(0, "connection.start-ok", properties=properties, mechanism=mechanism, response=response, locale="en_US")
+        fields = {"properties": {"capabilities": capabilities}, "mechanism": mechanism, "response": response}
+        self.write(0, "connection.start-ok", locale="en_US", **fields)
 
         return self.read_method()
 
@@ -229,7 +229,7 @@ class Client(Connection):
 
     def wait_for(self, queue, **expected):
         """Waits until a passive declaration responds with these fields, such as `messages=1` or `code=404`."""
-        self.note(f"waits for {queue}", expected)
+        self.note("waits for", {"queue": queue} | expected)
         deadline = time.monotonic() + RESPONSE_TIMEOUT
 
         while True:
@@ -248,7 +248,8 @@ class Client(Connection):
         return self.call("queue.declare", queue=queue, **fields)
 
     def exchange(self, exchange, kind, arguments=None, **flags):
-        self.call("exchange.declare", exchange=exchange, type=kind, **flags, **({"arguments": arguments} if arguments else {}))
+        fields = flags | ({"arguments": arguments} if arguments else {})
+        self.call("exchange.declare", exchange=exchange, type=kind, **fields)
 
     def bind(self, queue, exchange, key="", **fields):
         self.call("queue.bind", queue=queue, exchange=exchange, key=key, **fields)

@@ -6,9 +6,11 @@ BINARY = "\udcff\0"
 
 
 def all_properties(c):
-    texts = ["content_type", "content_encoding", "correlation_id", "reply_to", "message_id", "type", "app_id", "cluster_id"]
+    texts = "content_type content_encoding correlation_id reply_to message_id type app_id cluster_id".split()
+    named = {name: name for name in texts}
+
     c.queue("$q")
-    c.publish("$q", delivery_mode=2, priority=200, expiration="60000", timestamp=2**40, **{name: name for name in texts})
+    c.publish("$q", delivery_mode=2, priority=200, expiration="60000", timestamp=2**40, **named)
     c.publish("$q", "", delivery_mode=1, priority=0, timestamp=0, headers={}, **{name: "" for name in texts})
     c.publish("$q", BINARY, correlation_id=BINARY, message_id=BINARY)
     c.publish("$q", "no properties")

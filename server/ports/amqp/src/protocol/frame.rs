@@ -21,6 +21,7 @@ const BASIC_CLASS: u16 = 60;
 
 /// A decoded frame.
 #[derive(Clone, Debug, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "frames are not stored, and a box would cost each message an allocation")]
 pub enum Frame {
     /// A request or a response.
     Method(Method),

@@ -57,7 +57,7 @@ macro_rules! methods {
             $(#[doc = concat!("`", $name, "`")] $method($method),)*
         }
 
-        /// The ids of each method, and the types of its fields including the reserved ones. The fuzzer builds frames from it.
+        /// The ids of each method, and the types of its fields including the reserved ones, for the fuzzer.
         pub const LAYOUTS: &[((u16, u16), &[&str])] = &[$(
             ($method::ID, &[$($(stringify!($before),)+)? $(stringify!($kind),)* $($(stringify!($after),)+)?]),
         )*];
