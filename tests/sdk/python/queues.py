@@ -363,9 +363,7 @@ async def reconnect_stream(w, how):
     # when one of its two streams is lost it closes the connection of the other, which does the same in turn, forever.
     # So the upstream and the downstream each need their own client.
     backoff = {} if w.is_async else {"reconnect_interval_seconds": 4}
-    # A node that stops ends the sender's stream at once, and then waits five seconds for the unsettled message.
-    sender_backoff = {"reconnect_interval_seconds": 9} if backoff and how == "stop" else backoff
-    async with w.queues("sender", **sender_backoff) as sender, w.queues("receiver", **backoff) as receiver:
+    async with w.queues("sender", **backoff) as sender, w.queues("receiver", **backoff) as receiver:
 
         async def sent(body):
             with contextlib.suppress(Exception):

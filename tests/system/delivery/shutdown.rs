@@ -1,12 +1,12 @@
 //! Guarantee: a node that shuts down delivers nothing more, and waits until its consumers have settled what they hold.
 
 use kubemq_proto::kubemq::QueuesDownstreamRequestType::AckAll;
-use kubemq_proto::kubemq::{StreamQueueMessagesRequest, StreamRequestType};
+use kubemq_proto::kubemq::{QueuesUpstreamRequest, StreamQueueMessagesRequest, StreamRequestType};
 use kubemq_tests::client::{bodies, legacy_receive, legacy_request};
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::rest::Rest;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, Server, connected_with, get, settle};
+use kubemq_tests::{Client, Options, Server, connected_with, get, message, settle};
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -103,4 +103,28 @@ async fn the_timeout_for_other_calls_does_not_end_the_wait_for_a_settlement() {
     assert!(!server.log().contains("shutdown timed out"), "{}", server.log());
     server.restart().await;
     Client::connect(&server.grpc()).await.assert_empty("q").await;
+}
+
+#[tokio::test]
+async fn senders_keep_working_until_the_wait_for_a_settlement_ends() {
+    let (mut server, client) = connected_with(long_grace()).await;
+    client.fill("q", ["running"]).await;
+    let mut stream = client.downstream().await;
+    let (transaction, _) = stream.hold("q", 1).await;
+    let mut upstream = client.upstream().await;
+
+    begin_shutdown(&server, &client).await;
+    let request = QueuesUpstreamRequest { request_id: "r".into(), messages: vec![message("results", "stream")] };
+    assert!(!upstream.round_trip(request).await.is_error);
+    client.fill("results", ["call"]).await;
+    let send = json!({"ClientID": "c", "Channel": "results", "Body": "cmVzdA=="});
+    Rest::new(server.rest()).post("/queue/send", &send).await.data();
+
+    stream.send(settle(AckAll, &transaction)).await;
+    assert_eq!(upstream.final_status().await.code(), Code::Aborted);
+    assert!(server.wait_exit(WAIT_TIMEOUT).await.success());
+    assert!(!server.log().contains("shutdown timed out"), "{}", server.log());
+
+    server.restart().await;
+    assert_eq!(bodies(&Client::connect(&server.grpc()).await.take("results", 3).await), ["stream", "call", "rest"]);
 }

@@ -29,7 +29,9 @@ impl Admission {
         }
         let gateway = match &*self.phase.borrow() {
             Phase::Starting | Phase::Failed => return Err(Rejection::NotReady),
-            Phase::Stopping(gateway) if !is_awaited(call.class, gateway) => return Err(Rejection::Shutdown),
+            Phase::Stopping(gateway) if !self.serves_while_stopping(call.class, gateway) => {
+                return Err(Rejection::Shutdown);
+            }
             Phase::Serving(gateway) | Phase::Stopping(gateway) => gateway.clone(),
         };
 
@@ -38,6 +40,16 @@ impl Admission {
                 Err(kubemq_gateway::Error::from(Unavailable::from(outage)).into())
             }
             _ => with_counted_connection(gateway.session(caller), call.class),
+        }
+    }
+
+    /// Returns whether a node that shuts down may be waiting for such a call, or for a job that makes it.
+    fn serves_while_stopping(&self, class: CallClass, gateway: &Gateway) -> bool {
+        match class {
+            CallClass::Response => true,
+            CallClass::Settling => gateway.settlements().has_transactions(),
+            CallClass::Sending => !self.call_stops.read().of(class).is_raised(),
+            CallClass::Ordinary | CallClass::RequestResponse | CallClass::Ping => false,
         }
     }
 
@@ -114,10 +126,6 @@ impl Admission {
         let access = self.security.access_of(&authenticated);
         let Authenticated { client, expires_at, login_key, .. } = authenticated;
 
-        // Commands and queries stop last, so that those in progress can still get their responses.
-        let stops = self.call_stops.read();
-        let stop = if class.stops_last() { &stops.final_stop } else { &stops.stop };
-
         // Every field is listed, because `Caller::default` would allocate a connection and a stop for each call.
         Caller {
             identity: client.map(Identity::of).unwrap_or_default(),
@@ -137,14 +145,9 @@ impl Admission {
             idempotency_key: None,
             offset_name: None,
             is_standby: false,
-            stop: stop.clone(),
+            stop: self.call_stops.read().of(class).clone(),
         }
     }
-}
-
-/// Returns whether a node that shuts down may be waiting for such a call: a response, or a settlement on a new stream.
-fn is_awaited(class: CallClass, gateway: &Gateway) -> bool {
-    class == CallClass::Response || class == CallClass::Settling && gateway.settlements().has_transactions()
 }
 
 /// Counts the connection of an authenticated caller against its quotas. The session itself checks callers that only name

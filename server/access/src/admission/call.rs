@@ -32,6 +32,9 @@ impl<'a> IncomingCall<'a> {
 pub enum CallClass {
     /// Any call that has no class of its own.
     Ordinary,
+    /// It sends queue messages or events. At a shutdown it keeps running, and is admitted, for as long as the node waits
+    /// for its consumers. A running job can then send its result, and a sender need not reconnect long before the restart.
+    Sending,
     /// It may settle messages that the client has taken, possibly on another connection. It is admitted even if the
     /// client has too many connections, and during a shutdown for as long as the node has open transactions.
     Settling,
@@ -50,11 +53,5 @@ impl CallClass {
     #[inline]
     pub(super) fn settles(self) -> bool {
         matches!(self, Self::Settling | Self::Response)
-    }
-
-    /// Returns whether a shutdown ends the call only after all others.
-    #[inline]
-    pub(super) fn stops_last(self) -> bool {
-        matches!(self, Self::RequestResponse | Self::Response)
     }
 }

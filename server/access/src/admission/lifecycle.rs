@@ -35,14 +35,20 @@ impl Admission {
         })
     }
 
-    /// Ends streams, which tells their clients to reconnect. One that holds messages first waits for their settlements.
-    /// Ends responders' streams once no request is waiting for a response. The ports close their connections after that.
+    /// Ends streams, which tells their clients to reconnect. One that holds messages first waits for their settlements,
+    /// and senders go on meanwhile. Ends responders' streams once no request is waiting for a response. The ports close
+    /// their connections after that.
     async fn drain(&self, grace: Duration) {
         let clock = &self.runtime.clock;
         let settle_until = clock.now() + grace / 2;
         self.raise_stop(settle_until);
 
-        let timeout = async { tokio::join!(clock.sleep(DRAIN_TIMEOUT), self.wait_for_consumers(settle_until)) };
+        let end_streams = async {
+            self.wait_for_consumers(settle_until).await;
+            self.raise_send_stop();
+            clock.sleep(STREAM_END_TIMEOUT).await;
+        };
+        let timeout = async { tokio::join!(clock.sleep(DRAIN_TIMEOUT), end_streams) };
         let has_timed_out = tokio::select! {
             biased;
             () = self.calls.idle() => false,
@@ -52,6 +58,9 @@ impl Admission {
             tracing::warn!("shutdown timed out; aborted the calls still in progress");
         }
 
+        // The calls may have ended before the wait for the consumers did.
+        self.raise_send_stop();
+
         // The responders have served the other nodes so far, so they need their own time even if a call is stuck.
         if let Phase::Stopping(gateway) = self.phase() {
             gateway.messaging().drain_responders(grace / 4).await;
@@ -60,7 +69,7 @@ impl Admission {
         self.raise_final_stop();
     }
 
-    /// Waits until consumers have settled their messages or `deadline` has passed, and their streams have had time to end.
+    /// Waits until consumers have settled their messages or `deadline` has passed.
     async fn wait_for_consumers(&self, deadline: Instant) {
         let Phase::Stopping(gateway) = self.phase() else { return };
         let clock = &self.runtime.clock;
@@ -73,7 +82,6 @@ impl Admission {
         while settlements.has_holders() && clock.now() < deadline {
             clock.sleep(SETTLEMENT_CHECK_INTERVAL).await;
         }
-        clock.sleep(STREAM_END_TIMEOUT).await;
     }
 
     /// Watches the node for stalls once it has started. It never returns.

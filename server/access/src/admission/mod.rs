@@ -46,7 +46,7 @@ pub struct Admission {
     pub runtime: Runtime,
     /// Authentication and authorization.
     pub security: Security,
-    /// Raised when the node stops. It ends the calls that are waiting for messages, and the streams that hold none.
+    /// Raised when the node stops. It ends the calls that are waiting for messages, and the consumers' streams that hold none.
     pub stop: Stop,
     /// Raised after that, once all calls have finished or the grace period is over. It ends responders' streams and
     /// requests that are still waiting for a response.

@@ -15,7 +15,7 @@ use kubemq_listener::accept::Options;
 use kubemq_runtime::Instant;
 use kubemq_status::Outage;
 
-use super::{Admission, Phase};
+use super::{Admission, CallClass, Phase};
 use crate::auth::{Audience, PortKind};
 
 /// How often the connections are closed during an outage. A client that did not wait for the handshake would
@@ -27,8 +27,20 @@ const RECOVERY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// The stop signals of the calls that were admitted since clients were last sent away.
 #[derive(Default)]
 pub(super) struct CallStops {
-    pub(super) stop: Stop,
-    pub(super) final_stop: Stop,
+    stop: Stop,
+    send_stop: Stop,
+    final_stop: Stop,
+}
+
+impl CallStops {
+    /// Returns the signal that ends such calls. Commands and queries stop last, so that they can still get their responses.
+    pub(super) fn of(&self, class: CallClass) -> &Stop {
+        match class {
+            CallClass::Ordinary | CallClass::Settling | CallClass::Ping => &self.stop,
+            CallClass::Sending => &self.send_stop,
+            CallClass::RequestResponse | CallClass::Response => &self.final_stop,
+        }
+    }
 }
 
 impl Admission {
@@ -82,6 +94,7 @@ impl Admission {
         // The calls come first, so that no connection stays open with a signal that is raised.
         let stops = std::mem::take(&mut *self.call_stops.write());
         stops.stop.raise_for(outage);
+        stops.send_stop.raise_for(outage);
         stops.final_stop.raise_for(outage);
 
         self.disconnector.disconnect_all();
@@ -91,6 +104,11 @@ impl Admission {
     pub(super) fn raise_stop(&self, settle_until: Instant) {
         self.stop.raise();
         self.call_stops.read().stop.raise_for_shutdown(settle_until);
+    }
+
+    /// Ends the senders' streams, and rejects further sends.
+    pub(super) fn raise_send_stop(&self) {
+        self.call_stops.read().send_stop.raise();
     }
 
     /// Raises [`Self::final_stop`], also for the calls of clients.

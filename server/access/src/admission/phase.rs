@@ -10,7 +10,7 @@ pub enum Phase {
     Starting,
     /// The node serves calls as long as it has a leader.
     Serving(Gateway),
-    /// The node is shutting down: calls in progress finish, and new ones are rejected.
+    /// The node is shutting down: calls in progress finish, and most new ones are rejected.
     Stopping(Gateway),
     /// The node's state can no longer be trusted or written.
     Failed,

@@ -44,6 +44,9 @@ impl<'a> CallHead<'a> {
 
     fn class(&self) -> CallClass {
         match self.method {
+            Some(
+                "SendQueueMessage" | "SendQueueMessagesBatch" | "QueuesUpstream" | "SendEvent" | "SendEventsStream",
+            ) => CallClass::Sending,
             Some("QueuesDownstream") => CallClass::Settling,
             Some("SendRequest" | "SubscribeToRequests") => CallClass::RequestResponse,
             Some("SendResponse") => CallClass::Response,
