@@ -9,7 +9,7 @@ use super::Operation;
 use super::codes::{CHAIN, RELEASE_VERSION};
 use super::decode::take_timers;
 use super::encode::put_timers;
-use crate::codec::{DecodeError, put_number, put_text, take_byte, take_bytes, take_count, take_number};
+use crate::codec::{DecodeError, put_number, put_text, take_byte, take_bytes, take_count, take_number, take_word};
 use crate::limits::MAX_CHAIN_STEPS;
 use crate::name::{ChannelId, Name};
 use crate::sequences::Sequences;
@@ -19,6 +19,7 @@ const RUN: u8 = 1;
 const REVISION: u8 = 2;
 const ALIVE: u8 = 3;
 const REPLACES: u8 = 4;
+const LEASED: u8 = 5;
 
 /// One step of an [`Operation::Chain`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +46,14 @@ pub enum Step {
         /// The messages.
         timers: Vec<TimerRef>,
     },
+    /// Runs an ack, a drop, a move, a deferral or a postponement only for those of its messages whose leases have the
+    /// token. Needs level 9.
+    Leased {
+        /// The token.
+        token: u64,
+        /// The settlement.
+        operation: Operation,
+    },
 }
 
 impl Step {
@@ -52,7 +61,7 @@ impl Step {
     #[must_use]
     pub fn into_operation(self) -> Option<Operation> {
         match self {
-            Self::Run(operation) => Some(operation),
+            Self::Run(operation) | Self::Leased { operation, .. } => Some(operation),
             Self::Revision { .. } | Self::Alive { .. } | Self::Replaces { .. } => None,
         }
     }
@@ -63,10 +72,8 @@ pub(crate) fn encode(steps: &[Step], out: &mut BytesMut) {
     for step in steps {
         match step {
             Step::Run(operation) => {
-                let bytes = operation.to_bytes();
                 out.put_u8(RUN);
-                put_number(out, bytes.len() as u64);
-                out.put_slice(&bytes);
+                put_operation(out, operation);
             }
             Step::Revision { name, revision } => {
                 out.put_u8(REVISION);
@@ -82,8 +89,19 @@ pub(crate) fn encode(steps: &[Step], out: &mut BytesMut) {
                 out.put_u8(REPLACES);
                 put_timers(out, timers);
             }
+            Step::Leased { token, operation } => {
+                out.put_u8(LEASED);
+                out.put_u64_le(*token);
+                put_operation(out, operation);
+            }
         }
     }
+}
+
+fn put_operation(out: &mut BytesMut, operation: &Operation) {
+    let bytes = operation.to_bytes();
+    put_number(out, bytes.len() as u64);
+    out.put_slice(&bytes);
 }
 
 pub(crate) fn decode(from: &mut Bytes) -> Result<Vec<Step>, DecodeError> {
@@ -95,18 +113,18 @@ pub(crate) fn decode(from: &mut Bytes) -> Result<Vec<Step>, DecodeError> {
 
 fn decode_step(from: &mut Bytes) -> Result<Step, DecodeError> {
     match take_byte(from)? {
-        RUN => {
-            let bytes = take_bytes(from)?;
-            // Check before decoding, so that nested chains cannot exhaust the stack.
-            if bytes.first() == Some(&CHAIN) {
-                Err(DecodeError::Chain)
-            } else {
-                Operation::decode(&bytes).map(Step::Run)
-            }
-        }
+        RUN => take_operation(from).map(Step::Run),
         REVISION => Ok(Step::Revision { name: Name::from_bytes(take_bytes(from)?)?, revision: take_number(from)? }),
         ALIVE => Ok(Step::Alive { channel: ChannelId(take_number(from)?), sequences: Sequences::decode(from)? }),
         REPLACES => Ok(Step::Replaces { timers: take_timers(from, RELEASE_VERSION)? }),
+        LEASED => Ok(Step::Leased { token: take_word(from)?, operation: take_operation(from)? }),
         other => Err(DecodeError::UnknownCode(other)),
     }
+}
+
+fn take_operation(from: &mut Bytes) -> Result<Operation, DecodeError> {
+    let bytes = take_bytes(from)?;
+
+    // Check before decoding, so that nested chains cannot exhaust the stack.
+    if bytes.first() == Some(&CHAIN) { Err(DecodeError::Chain) } else { Operation::decode(&bytes) }
 }

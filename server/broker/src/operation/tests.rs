@@ -375,6 +375,7 @@ fn general_examples() -> Vec<Operation> {
                 Step::Alive { channel: ChannelId(9), sequences: Sequences::one(3) },
                 Step::Replaces { timers: vec![TimerRef { due: 5, entry: 6, part: 7, scheduled: None }] },
                 Step::Run(Operation::Tick),
+                Step::Leased { token: u64::MAX, operation: Operation::Tick },
             ],
         },
     ]

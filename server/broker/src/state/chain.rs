@@ -1,6 +1,6 @@
 //! Runs the steps of a chain.
 
-use super::{ApplyContext, State};
+use super::{ApplyContext, State, jobs};
 use crate::effect::{OperationError, Outcome};
 use crate::levels::Feature;
 use crate::operation::Step;
@@ -22,6 +22,12 @@ impl State {
             let holds = match step {
                 Step::Run(operation) => {
                     let outcome = self.run(at, operation, context)?;
+                    first.get_or_insert(outcome);
+                    true
+                }
+                Step::Leased { token, operation } => {
+                    let own = jobs::restrict_to_leases(self, token, operation)?;
+                    let outcome = self.run(at, own, context)?;
                     first.get_or_insert(outcome);
                     true
                 }

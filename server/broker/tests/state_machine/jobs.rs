@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use kubemq_broker::{
-    Arrival, ChannelId, DeliveryOrder, Feature, JobOperation, Kind, LeaseGuard, MoveItem, MoveMode, Operation,
-    OperationError, Outcome, PublishOptions, QueueKey, Sequences, Step, WaitScope,
+    Arrival, ChannelId, Deferral, DeliveryOrder, DropReason, Feature, JobOperation, Kind, LeaseGuard, MoveItem,
+    MoveMode, Operation, OperationError, Outcome, PublishOptions, QueueKey, Sequences, Step, WaitScope,
 };
 
 use crate::keys::publish_with;
@@ -44,6 +44,7 @@ fn full_keys_waits_and_leases_are_rejected_below_their_level() {
     let mut broker = Broker::at_level(Feature::Jobs.level() - 1);
     let queue = broker.publish("q", &[1]);
     let items = vec![MoveItem { arrival: Some(Arrival::Work(FAIR)), ..item(1) }];
+    let ack = Operation::Ack { channel: queue, sequences: Sequences::one(1) };
     let operations = [
         send(DeliveryOrder::Key(KEY)),
         send(FAIR),
@@ -52,10 +53,11 @@ fn full_keys_waits_and_leases_are_rejected_below_their_level() {
         begin(5, 1).on(queue),
         JobOperation::ExtendLeases { sequences: Sequences::one(1), token: 5, duration_ms: 1, max_ms: None }.on(queue),
         end(5, LeaseGuard::Held).on(queue),
+        Operation::Chain { steps: vec![Step::Leased { token: 5, operation: ack }] },
         Operation::Move { from: queue, to: (Kind::Queue, name("q")), mode: MoveMode::Requeue, items },
     ];
 
-    assert_eq!(broker.apply_all(&operations).0, [Outcome::Rejected(OperationError::Malformed); 8]);
+    assert_eq!(broker.apply_all(&operations).0, [Outcome::Rejected(OperationError::Malformed); 9]);
     assert!(matches!(broker.apply(send(DeliveryOrder::Key(KEY.shortened()))), Outcome::Stored { .. }));
     assert!(broker.state.channel_by_id(queue).unwrap().jobs().is_empty(), "the previous release could not read them");
 
@@ -95,6 +97,37 @@ fn only_the_current_holder_settles_through_a_guarded_chain() {
 
     assert_eq!(broker.apply(ack(6, LeaseGuard::Held)), Outcome::Recorded);
     assert!(broker.unsettled("q").is_empty());
+}
+
+#[test]
+fn a_leased_step_touches_only_the_messages_with_its_token() {
+    let (_, queue) = broker_with(FAIR);
+    let all = Sequences::range(1, 3);
+    let deferrals = all.iter().map(|sequence| Deferral { sequence, deliveries: 1, delay_ms: HOUR_MS }).collect();
+    let to = (Kind::Queue, name("other"));
+    let settlements = [
+        Operation::Ack { channel: queue, sequences: all.clone() },
+        Operation::Drop { channel: queue, sequences: all.clone(), reason: DropReason::ReceiveLimit },
+        Operation::Move { from: queue, to, mode: MoveMode::Requeue, items: all.iter().map(item).collect() },
+        Operation::Defer { channel: queue, items: deferrals },
+        JobOperation::Postpone { sequences: all, scope: WaitScope::Message, delay_ms: HOUR_MS }.on(queue),
+    ];
+
+    // The second message has another holder, and the third has none.
+    let effects = |operation: Operation| {
+        let (mut broker, _) = broker_with(FAIR);
+        broker.apply_all(&[send(FAIR), send(FAIR), begin(5, HOUR_MS).on(queue)]);
+        broker.apply(JobOperation::BeginLeases { sequences: Sequences::one(2), token: 6, duration_ms: 1 }.on(queue));
+        broker.apply(Operation::Chain { steps: vec![Step::Leased { token: 5, operation }] });
+
+        let channel = broker.state.channel_by_id(queue).unwrap();
+        let waits = channel.jobs().message_waits().count() as u64;
+        let removed = 3 - broker.unsettled("q").len() as u64;
+        assert!(channel.is_unsettled(2) && channel.is_unsettled(3));
+        removed + waits + channel.totals().redelivered
+    };
+
+    assert_eq!(settlements.map(effects), [1; 5]);
 }
 
 #[test]

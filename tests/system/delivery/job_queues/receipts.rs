@@ -1,13 +1,14 @@
 //! Guarantee: any node extends or settles a lease by its receipt, and a receipt never affects another delivery.
 
-use kubemq_proto::kubemq::Request;
+use kubemq_proto::kubemq::QueuesDownstreamRequestType::{AckAll, NAckAll, ReQueueAll};
 use kubemq_proto::kubemq::request::RequestType;
+use kubemq_proto::kubemq::{QueuesDownstreamRequest, Request};
 use kubemq_tests::api::Api;
 use kubemq_tests::client::{MANAGEMENT_CHANNEL, unique};
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::pubsub::request;
 use kubemq_tests::rest::Rest;
-use kubemq_tests::{Client, Options, Server, connected_with};
+use kubemq_tests::{Client, Options, Server, connected_with, settle};
 use serde_json::{Value, json};
 
 use super::{RECEIPT_TAG, TENANT, Worker, send_jobs, set_rule};
@@ -154,6 +155,30 @@ async fn a_settlement_on_the_stream_after_an_ack_by_receipt_changes_nothing() {
     worker.ack(&third).await;
     assert_not_held(&server, third.receipt()).await;
     assert_eq!(worker.client.queue_info("q").await.waiting, 1);
+}
+
+#[tokio::test]
+async fn a_settlement_on_the_stream_of_an_earlier_holder_leaves_the_current_lease_alone() {
+    let server = Server::start().await;
+
+    for (kind, suffix) in [(AckAll, None), (NAckAll, None), (ReQueueAll, Some(".other"))] {
+        let queue = unique("jobs");
+        set_rule([&server], &queue, &json!({"lease": "1h"})).await;
+        send_jobs(&server, &queue, &["a1", "a2"]).await;
+        let mut late = Worker::connect(&server, &queue).await;
+
+        // The second message keeps the transaction open.
+        let (transaction, messages) = late.stream.hold(&queue, 2).await;
+        assert!(Via::Rest.act(&server, "nack", &messages[0].tags[RECEIPT_TAG]).await);
+        let current = lease_through_rest(&server, &queue).await;
+
+        set_rule([&server], &queue, &json!({"lease": "1h", "maxReceiveCount": 1})).await;
+        let re_queue_channel = suffix.map(|suffix| format!("{queue}{suffix}")).unwrap_or_default();
+        late.commit(QueuesDownstreamRequest { re_queue_channel, ..settle(kind, &transaction) }).await;
+
+        assert_not_held(&server, &messages[1].tags[RECEIPT_TAG]).await;
+        assert!(Via::Rest.act(&server, "ack", &current.receipt).await, "after {kind:?}");
+    }
 }
 
 /// Creates the queue `q` with one leased message, and returns its receipt.

@@ -9,7 +9,7 @@ use crate::effect::{Effect, OperationError, Outcome};
 use crate::jobs::Lease;
 use crate::levels::Feature;
 use crate::name::{ChannelId, Kind};
-use crate::operation::{JobOperation, LeaseGuard, MoveItem, WaitScope};
+use crate::operation::{JobOperation, LeaseGuard, MoveItem, Operation, WaitScope};
 use crate::options::QueueKey;
 use crate::sequences::Sequences;
 use crate::timer::after;
@@ -32,6 +32,39 @@ pub(super) fn run(
     let has_changed = is_queue && state.update_channel(id, |queue| change(queue, operation, context)) == Some(true);
 
     if needs_lease && !has_changed { Err(OperationError::Conflict) } else { Ok(Outcome::Recorded) }
+}
+
+/// Removes from a settlement the messages whose leases do not have `token`.
+pub(super) fn restrict_to_leases(
+    state: &State,
+    token: u64,
+    mut settlement: Operation,
+) -> Result<Operation, OperationError> {
+    state.documents.require(Feature::Jobs)?;
+
+    let is_own = |id: ChannelId, sequence: u64| {
+        state.channel_by_id(id).and_then(|queue| queue.jobs.lease(sequence)).is_some_and(|lease| lease.token == token)
+    };
+    let own = |id: ChannelId, sequences: &Sequences| {
+        let leases = state.channel_by_id(id).map(|queue| find_leases(queue, sequences, |lease| lease.token == token));
+        leases.into_iter().flatten().map(|(sequence, _)| sequence).collect()
+    };
+
+    match &mut settlement {
+        Operation::Ack { channel, sequences } | Operation::Drop { channel, sequences, .. } => {
+            *sequences = own(*channel, sequences);
+        }
+        Operation::Move { from, items, .. } => items.retain(|item| is_own(*from, item.sequence)),
+        Operation::Defer { channel, items } => items.retain(|item| is_own(*channel, item.sequence)),
+        Operation::Job { channel, operation } => {
+            let JobOperation::Postpone { sequences, .. } = &mut **operation else {
+                return Err(OperationError::Malformed);
+            };
+            *sequences = own(*channel, sequences);
+        }
+        _ => return Err(OperationError::Malformed),
+    }
+    Ok(settlement)
 }
 
 /// Returns the waits of the keys whose messages a move takes out of `queue`. A key forgets its wait with its last message,

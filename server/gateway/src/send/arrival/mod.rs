@@ -26,7 +26,7 @@ use kubemq_runtime::sync::SyncArc;
 pub(crate) use self::dead_letter::Verdict;
 pub use self::dead_letter::{DeadLetter, Origin};
 use self::requeue::RequeueTurns;
-pub(crate) use self::requeue::Requeued;
+pub(crate) use self::requeue::{Requeued, under_lease};
 pub use self::returned::WorkQueue;
 pub(super) use self::sent::MAX_QUOTED_CHARS;
 pub(crate) use self::sent::limits_under;

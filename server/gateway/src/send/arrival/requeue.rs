@@ -1,7 +1,8 @@
 //! Requeuing held messages. A transaction does not keep their tags, so they are read from the log again if the rule of
 //! the destination needs them.
 
-use kubemq_broker::{ChannelId, MoveItem, MoveMode, OperationError, Outcome, Stored};
+use bytes::Bytes;
+use kubemq_broker::{ChannelId, MoveItem, MoveMode, Operation, OperationError, Outcome, Step, Stored};
 use kubemq_formats::Message;
 use kubemq_maintenance::move_operations;
 use kubemq_replica::Submitted;
@@ -45,13 +46,14 @@ impl RequeueTurns {
 
 impl Arrivals {
     /// Moves messages that are being settled to the queue `to`. If one of them cannot be read, all are rejected.
-    pub(crate) fn requeue(&self, from: ChannelId, messages: Vec<Requeued>, to: &str) -> Submitted {
+    /// `token` is that of their leases.
+    pub(crate) fn requeue(&self, from: ChannelId, messages: Vec<Requeued>, to: &str, token: Option<u64>) -> Submitted {
         let queue = self.work_queue(to);
         let mode = if queue.has_rule() { MoveMode::Redrive } else { MoveMode::Requeue };
         if !queue.needs_tags() {
             let items: Vec<MoveItem> =
                 messages.iter().map(|message| message.item(&queue, &Message::default())).collect();
-            return self.0.proposer.submit(move_operations(from, to, mode, &items));
+            return self.0.proposer.submit(under_lease(token, move_operations(from, to, mode, &items)));
         }
 
         let turn = self.0.requeue_turns.next();
@@ -64,7 +66,7 @@ impl Arrivals {
                 return completion.complete(Ok(vec![Outcome::Rejected(OperationError::Malformed)]));
             };
 
-            let moved = arrivals.0.proposer.submit(move_operations(from, &to, mode, &items));
+            let moved = arrivals.0.proposer.submit(under_lease(token, move_operations(from, &to, mode, &items)));
             drop(turn);
             completion.complete(moved.await);
         };
@@ -87,4 +89,18 @@ impl Requeued {
         let item = queue.item(self.sequence, self.stored, self.ttl_seconds, message);
         if self.is_cleared && !queue.has_rule() { MoveItem { expires_at: 0, ..item } } else { item }
     }
+}
+
+/// Restricts settlements to the messages whose leases still have `token`, if there is one. A holder whose lease has ended
+/// then cannot settle the delivery of another.
+#[inline]
+pub(crate) fn under_lease(token: Option<u64>, settlements: Vec<Bytes>) -> Vec<Bytes> {
+    let Some(token) = token else { return settlements };
+
+    // One that does not decode is passed on, and the state machine rejects it.
+    let restrict = |bytes: Bytes| match Operation::decode(&bytes) {
+        Ok(operation) => Operation::Chain { steps: vec![Step::Leased { token, operation }] }.to_bytes(),
+        Err(_) => bytes,
+    };
+    settlements.into_iter().map(restrict).collect()
 }

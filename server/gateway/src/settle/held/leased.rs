@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_broker::{ChannelId, JobOperation, Operation, Outcome, Sequences, State};
+use kubemq_broker::{ChannelId, JobOperation, Operation, Outcome, Sequences, State, Step};
 use kubemq_proto::stored;
 
 use super::Held;
@@ -76,6 +76,18 @@ impl Held {
             self.unsettled = UnsettledMessages::default();
             self.in_flight.set(0);
         }
+    }
+
+    /// Returns the token of the leases, if the messages have any.
+    pub(super) fn lease_token(&self) -> Option<u64> {
+        self.lease.as_ref().map(|lease| lease.token)
+    }
+
+    /// Returns the step that ends a chain unless the lease of a message is still this one, if it had a lease.
+    pub(super) fn lease_guard(&self, queue: ChannelId, sequences: &Sequences) -> Option<Step> {
+        let lease = self.lease.as_ref()?;
+
+        Some(Step::Run(self.service.extension(&self.channel, sequences.clone(), lease.token, lease.duration).on(queue)))
     }
 
     /// Returns whether the lease of a message is still this one.

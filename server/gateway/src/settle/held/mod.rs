@@ -27,7 +27,7 @@ use super::leases::HeldLease;
 use super::{Destination, Settlements};
 use crate::Caller;
 use crate::delivery::{Delivery, decode_all};
-use crate::send::arrival::{Requeued, Verdict, millis};
+use crate::send::arrival::{Requeued, Verdict, millis, under_lease};
 use crate::traces::{HeldSpans, Tracer};
 use crate::unsettled::{Policies, Unsettled, UnsettledMessages};
 
@@ -293,7 +293,8 @@ impl Held {
         };
 
         let sequences = settled.iter().map(|message| message.sequence);
-        self.service.0.proposer.submit(split_operations(sequences, |sequences| Operation::Ack { channel, sequences }))
+        let acks = split_operations(sequences, |sequences| Operation::Ack { channel, sequences });
+        self.service.0.proposer.submit(under_lease(self.lease_token(), acks))
     }
 
     /// Marks the messages as being acknowledged, and returns those that were held. The caller submits the operations.
@@ -303,7 +304,7 @@ impl Held {
     }
 
     /// Runs `publish` and acknowledges the message in one step. Neither happens if the publish is rejected, or if the
-    /// message is already settled.
+    /// message is already settled or has lost its lease.
     pub(super) fn ack_with(&mut self, sequence: u64, publish: Operation) -> Submitted {
         self.spans.settle(&[sequence], "ack");
         let settled = self.settle(&[sequence]).pop();
@@ -312,8 +313,9 @@ impl Held {
 
         self.moving.insert(message);
         let sequences: Sequences = [sequence].into_iter().collect();
-        let alive = Step::Alive { channel, sequences: sequences.clone() };
-        let steps = vec![alive, Step::Run(publish), Step::Run(Operation::Ack { channel, sequences })];
+        let alive = || Step::Alive { channel, sequences: sequences.clone() };
+        let guard = self.lease_guard(channel, &sequences).unwrap_or_else(alive);
+        let steps = vec![guard, Step::Run(publish), Step::Run(Operation::Ack { channel, sequences })];
         self.service.0.proposer.submit(vec![Operation::Chain { steps }.to_bytes()])
     }
 
@@ -411,9 +413,12 @@ impl Held {
     ) -> Submitted {
         let Some(lease) = &self.lease else { return self.service.submit_failures(channel, returns, others) };
 
-        let with_ends =
-            returns.into_iter().flat_map(|(operation, sequences)| [operation, lease.end(channel, sequences)]);
-        self.service.0.proposer.submit(with_ends.map(|operation| operation.to_bytes()).chain(others).collect())
+        let with_end = |(operation, sequences)| {
+            let steps = vec![Step::Leased { token: lease.token, operation }, Step::Run(lease.end(channel, sequences))];
+            Operation::Chain { steps }.to_bytes()
+        };
+        let others = under_lease(Some(lease.token), others);
+        self.service.0.proposer.submit(returns.into_iter().map(with_end).chain(others).collect())
     }
 
     /// Makes messages ready again, without counting their delivery.
@@ -553,7 +558,7 @@ impl Held {
         };
         let messages = settled.iter().map(requeued).collect();
         settled.into_iter().for_each(|message| self.moving.insert(message));
-        self.service.0.arrivals.requeue(channel, messages, to.queue)
+        self.service.0.arrivals.requeue(channel, messages, to.queue, self.lease_token())
     }
 
     /// Marks messages as unsettled again after the state machine rejected their move.
