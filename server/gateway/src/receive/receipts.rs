@@ -74,35 +74,53 @@ impl Receiver<'_> {
             LeaseAction::Ack => {
                 vec![receipt.end(LeaseGuard::Held), Operation::Ack { channel: receipt.queue, sequences }]
             }
-            LeaseAction::Nack(error) => self.nack(&queue, receipt, error).await?,
+            LeaseAction::Nack(error) => return self.nack(&queue, receipt, error).await,
         };
 
-        gateway.leadership().available().await?;
-        let outcomes = gateway.proposer().submit(vec![chain(operations).to_bytes()]).await?;
-        match outcomes[..] {
-            [Outcome::Rejected(OperationError::Conflict)] => Ok(false),
-            _ => Error::first_of(&outcomes).map_or(Ok(true), Err),
-        }
+        was_held(&self.commit(&[chain(operations)]).await?)
     }
 
-    /// Returns the operations that end a lease as a failed delivery.
-    async fn nack(self, queue: &str, receipt: LeaseReceipt, error: &str) -> Result<Vec<Operation>, Error> {
+    async fn commit(self, operations: &[Operation]) -> Result<Vec<Outcome>, Error> {
+        let gateway = &self.session.gateway;
+        gateway.leadership().available().await?;
+
+        Ok(gateway.proposer().submit(operations.iter().map(Operation::to_bytes).collect()).await?)
+    }
+
+    /// Ends a lease as a failed delivery, and returns whether it was still held.
+    async fn nack(self, queue: &str, receipt: LeaseReceipt, error: &str) -> Result<bool, Error> {
         let reader = self.reader();
         let end = receipt.end(LeaseGuard::Held);
-        let Some(message) = reader.messages.index().message(receipt.queue, receipt.sequence).await? else {
-            return Ok(vec![end]);
+        let delivery = match reader.messages.index().message(receipt.queue, receipt.sequence).await? {
+            Some(message) => reader.read_message(queue, &message, false).await?,
+            None => None,
         };
-        let Some(delivery) = reader.read_message(queue, &message, false).await? else { return Ok(vec![end]) };
+        let Some(delivery) = delivery else { return was_held(&self.commit(&[end]).await?) };
 
         let failure = reader.settlements.failure_of(receipt.queue, queue, &delivery);
-        if let [Operation::Move { mode: MoveMode::DeadLetter, to: (_, to), .. }] = &failure[..]
+        let Some(removal) = failure.removal else {
+            return was_held(&self.commit(&[chain(vec![end, failure.retry])]).await?);
+        };
+
+        // A dead letter can be rejected. So the message is stored with its reason, or else moved without it, or else
+        // retried. Whichever succeeds ends the lease, and the later ones then do nothing.
+        let mut operations = vec![receipt.check()];
+        if let Operation::Move { mode: MoveMode::DeadLetter, to: (_, to), .. } = &removal
             && let Some(publish) = self.dead_letter_with_reason(queue, &delivery, to.as_str(), error)
         {
-            let sequences = Sequences::one(receipt.sequence);
-            return Ok(vec![end, publish, Operation::Ack { channel: receipt.queue, sequences }]);
+            let ack = Operation::Ack { channel: receipt.queue, sequences: Sequences::one(receipt.sequence) };
+            operations.push(chain(vec![receipt.check(), publish, ack]));
         }
 
-        Ok([end].into_iter().chain(failure).collect())
+        let leased = |operation| Step::Leased { token: receipt.token, operation };
+        let removal_index = operations.len();
+        operations.push(Operation::Chain { steps: vec![leased(removal)] });
+        operations
+            .push(Operation::Chain { steps: vec![leased(failure.retry), Step::Run(receipt.end(LeaseGuard::None))] });
+
+        let outcomes = self.commit(&operations).await?;
+        let (checks, settlements) = outcomes.split_at(removal_index.min(outcomes.len()));
+        Ok(was_held(checks.get(..1).unwrap_or_default())? && was_held(settlements)?)
     }
 
     /// Returns the publish of a dead letter that carries `reason` in its tags, as that of a binding does. The state has
@@ -157,9 +175,18 @@ impl QueueReader {
 
         let mut operations = vec![LeaseReceipt { queue: channel, sequence, token }.end(LeaseGuard::Overdue)];
         if let Some(delivery) = delivery {
-            operations.extend(self.settlements.failure_of(channel, &queue, &delivery));
+            let failure = self.settlements.failure_of(channel, &queue, &delivery);
+            operations.push(failure.removal.unwrap_or(failure.retry));
         }
         Some(self.settlements.end_overdue_lease(&queue, &chain(operations)))
+    }
+}
+
+/// Returns whether the operations of a receipt found its lease.
+fn was_held(outcomes: &[Outcome]) -> Result<bool, Error> {
+    match outcomes {
+        [Outcome::Rejected(OperationError::Conflict)] => Ok(false),
+        _ => Error::first_of(outcomes).map_or(Ok(true), Err),
     }
 }
 

@@ -20,6 +20,13 @@ pub struct LeaseReceipt {
 }
 
 impl LeaseReceipt {
+    /// Returns an operation that is a conflict unless the lease is held. It makes the lease overdue, so its end must follow.
+    pub(crate) fn check(self) -> Operation {
+        let sequences = Sequences::one(self.sequence);
+
+        JobOperation::ExtendLeases { sequences, token: self.token, duration_ms: 0, max_ms: None }.on(self.queue)
+    }
+
     /// Returns the operation that ends the lease.
     pub(crate) fn end(self, guard: LeaseGuard) -> Operation {
         JobOperation::EndLeases { sequences: Sequences::one(self.sequence), token: self.token, guard }.on(self.queue)

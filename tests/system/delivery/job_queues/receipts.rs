@@ -8,7 +8,8 @@ use kubemq_tests::client::{MANAGEMENT_CHANNEL, unique};
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::pubsub::request;
 use kubemq_tests::rest::Rest;
-use kubemq_tests::{Client, Options, Server, connected_with, settle};
+use kubemq_tests::small_disk::SmallDisk;
+use kubemq_tests::{Client, Options, Server, connected_with, settle, test_on_file_systems};
 use serde_json::{Value, json};
 
 use super::{RECEIPT_TAG, TENANT, Worker, send_jobs, set_rule};
@@ -179,6 +180,24 @@ async fn a_settlement_on_the_stream_of_an_earlier_holder_leaves_the_current_leas
         assert_not_held(&server, &messages[1].tags[RECEIPT_TAG]).await;
         assert!(Via::Rest.act(&server, "ack", &current.receipt).await, "after {kind:?}");
     }
+}
+
+test_on_file_systems!(on_a_full_disk_a_nack_makes_a_dead_letter_without_its_reason [tmpfs: Tmpfs]);
+
+async fn on_a_full_disk_a_nack_makes_a_dead_letter_without_its_reason(disk: SmallDisk) {
+    let data = Some(disk.path().join("data"));
+    let options = Options { data, errors_expected: true, ..Options::of(&["store.segmentSize=1MiB"]) };
+    let server = Server::start_with(options).await;
+    set_rule([&server], "q", &json!({"lease": "1h", "maxReceiveCount": 1})).await;
+    send_jobs(&server, "q", &["a1"]).await;
+    let receipt = lease_through_rest(&server, "q").await.receipt;
+
+    disk.leave_free(2 << 20).unwrap();
+    server.wait_for_metric("kubemq_store_nearly_full", |is_full| is_full > 0.0).await;
+
+    let failure = json!({"receipt": receipt, "error": "the mailbox is full"});
+    assert_eq!(Via::Query.call(&server, "nack", &failure).await, Ok(json!({"held": true})));
+    server.wait_for_queue("q.dead", &["a1"]).await;
 }
 
 /// Creates the queue `q` with one leased message, and returns its receipt.

@@ -106,18 +106,28 @@ impl Held {
     }
 }
 
+/// The operations for a failed delivery of a leased message.
+pub(crate) struct FailedDelivery {
+    /// Dead-letters or drops the message, if its policy says so.
+    pub(crate) removal: Option<Operation>,
+    /// Counts the delivery and starts the backoff, if the message stays in its queue.
+    pub(crate) retry: Operation,
+}
+
 impl Settlements {
-    /// Returns the operations that count a failed delivery of a leased message, and apply its policy.
-    pub(crate) fn failure_of(&self, channel: ChannelId, queue: &str, delivery: &Delivery) -> Vec<Operation> {
+    /// Applies the policy of a leased message whose delivery has failed.
+    pub(crate) fn failure_of(&self, channel: ChannelId, queue: &str, delivery: &Delivery) -> FailedDelivery {
         // Without a queue id or unsettled messages, dropping it releases nothing.
         let mut held = Held::new(self, queue);
         let message = held.policies.remember(delivery);
 
         let settings = held.settings();
-        let (retry, final_operations) = held.apply_policies(channel, vec![message], settings.as_deref());
-        let deferrals = held.deferrals(channel, &retry, held.backoff(settings.as_deref()));
+        let deferral = held.deferral(&message, held.backoff(settings.as_deref()));
+        let (_, removals) = held.apply_policies(channel, vec![message], settings.as_deref());
 
-        let final_operations = final_operations.iter().filter_map(|bytes| Operation::decode(bytes).ok());
-        deferrals.into_iter().map(|(operation, _)| operation).chain(final_operations).collect()
+        FailedDelivery {
+            removal: removals.first().and_then(|bytes| Operation::decode(bytes).ok()),
+            retry: Operation::Defer { channel, items: vec![deferral] },
+        }
     }
 }

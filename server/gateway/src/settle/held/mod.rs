@@ -462,22 +462,23 @@ impl Held {
         messages: &[Unsettled],
         backoff: Option<Backoff>,
     ) -> Vec<(Operation, Sequences)> {
-        let now = self.service.0.time.now().0;
-        let deferral = |message: &Unsettled| {
-            let random = &self.service.0.runtime.random;
-            let delay_ms = backoff.map_or(0, |backoff| millis(backoff.with_jitter(message.receive_count, random)));
-            let delay_ms = match message.expires_at {
-                0 => delay_ms,
-                at => delay_ms.min(millis(Duration::from_nanos(at.saturating_sub(now)) + EXPIRED_BACKOFF)),
-            };
-            Deferral { sequence: message.sequence, deliveries: message.receive_count, delay_ms }
-        };
-
         let piece = |messages: &[Unsettled]| {
-            let operation = Operation::Defer { channel, items: messages.iter().map(deferral).collect() };
-            (operation, messages.iter().map(|message| message.sequence).collect())
+            let items = messages.iter().map(|message| self.deferral(message, backoff)).collect();
+            (Operation::Defer { channel, items }, messages.iter().map(|message| message.sequence).collect())
         };
         messages.chunks(MAX_MOVE_ITEMS).map(piece).collect()
+    }
+
+    fn deferral(&self, message: &Unsettled, backoff: Option<Backoff>) -> Deferral {
+        let now = self.service.0.time.now().0;
+        let random = &self.service.0.runtime.random;
+        let delay_ms = backoff.map_or(0, |backoff| millis(backoff.with_jitter(message.receive_count, random)));
+        let delay_ms = match message.expires_at {
+            0 => delay_ms,
+            at => delay_ms.min(millis(Duration::from_nanos(at.saturating_sub(now)) + EXPIRED_BACKOFF)),
+        };
+
+        Deferral { sequence: message.sequence, deliveries: message.receive_count, delay_ms }
     }
 
     /// Returns the messages that may be delivered again, and the operations that dead-letter or drop the others.
