@@ -57,6 +57,12 @@ impl Held {
             return false;
         }
 
+        // A snapshot may have skipped both the start and the end of a lease. Then only a release ends the reservation.
+        let are_held = |state: &State| sequences.iter().all(|sequence| self.has_lease(state, sequence));
+        if !self.service.0.shared_state.read(are_held) {
+            return false;
+        }
+
         let Some(lease) = &mut self.lease else { return false };
         lease.renewal = Some(self.service.renew(queue, Arc::clone(&self.channel), sequences, lease));
         true
@@ -129,5 +135,42 @@ impl Settlements {
             removal: removals.first().and_then(|bytes| Operation::decode(bytes).ok()),
             retry: Operation::Defer { channel, items: vec![deferral] },
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt as _;
+    use kubemq_broker::LeaseGuard;
+    use kubemq_formats::Message;
+    use kubemq_storage::fs::MemoryDisk;
+
+    use super::*;
+    use crate::receive::Take;
+    use crate::testing::start;
+
+    #[tokio::test]
+    async fn a_lease_that_has_ended_before_its_start_is_confirmed_delivers_nothing() {
+        let node = start(&MemoryDisk::default()).await;
+        let session = node.session();
+        let proposer = node.gateway().proposer();
+        let message = Message { client: "c".into(), channel: "q".into(), body: "x".into(), ..Message::default() };
+        session.sender().send(message.into()).await.result.unwrap();
+        proposer.submit(vec![Operation::Raise { level: kubemq_broker::NEWEST_LEVEL }.to_bytes()]).await.unwrap();
+
+        let hour = Duration::from_secs(3600);
+        let mut held = session.receiver().take(Take::new("q", 1, session.after(hour))).await.unwrap();
+        held.lease = Some(HeldLease { token: 7, duration: hour, renewal: None });
+        let receipt = LeaseReceipt { queue: held.channel_id().unwrap(), sequence: 1, token: 7 };
+
+        let mut beginning = pin!(held.begin_leases());
+        assert_eq!(beginning.as_mut().now_or_never(), None);
+        let ended = proposer.submit(vec![receipt.end(LeaseGuard::Held).to_bytes()]).await;
+        assert_eq!(ended, Ok(vec![Outcome::Recorded]));
+
+        assert!(!beginning.await);
+        node.stop().await;
     }
 }
