@@ -9,7 +9,7 @@ use kubemq_tests::client::{legacy_receive, unique};
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::stored::run_and_disconnect;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, Server, get, now, settle, wait_until};
+use kubemq_tests::{Client, Options, Server, corruption, get, now, settle, wait_until};
 use serde_json::{Value, json};
 
 use super::receipts::{Via, assert_not_held, lease_through_rest};
@@ -161,6 +161,23 @@ async fn the_processing_timeout_ends_a_lease_that_is_still_renewed() {
 
     Api::of(&server).get_when("/channels/queues/q.dead", |queue| queue["ready"] == 2).await;
     assert_not_held(&server, streamed.receipt()).await;
+}
+
+#[tokio::test]
+async fn an_overdue_lease_frees_its_slot_although_its_body_is_corrupt() {
+    let server = Server::start_with(corruption::options()).await;
+    let client = Client::connect(&server.grpc()).await;
+    set_rule([&server], "q", &json!({"lease": "1h", "maxInFlight": 1})).await;
+    client.fill("q", [corruption::body(0), "next".to_owned()]).await;
+    let leased = lease_through_rest(&server, "q").await;
+
+    // These push the body out of the cache.
+    client.fill("other", (1..=corruption::MESSAGES).map(corruption::body)).await;
+    corruption::flip(&server, &corruption::text(0));
+    set_rule([&server], "q", &json!({"lease": "1s", "maxInFlight": 1})).await;
+    assert!(Via::Rest.act(&server, "extend", &leased.receipt).await);
+
+    Worker::connect(&server, "q").await.take_expected("next").await;
 }
 
 #[tokio::test]

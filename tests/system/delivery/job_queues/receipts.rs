@@ -4,8 +4,9 @@ use kubemq_proto::kubemq::QueuesDownstreamRequestType::{AckAll, NAckAll, ReQueue
 use kubemq_proto::kubemq::request::RequestType;
 use kubemq_proto::kubemq::{QueuesDownstreamRequest, Request};
 use kubemq_tests::api::Api;
-use kubemq_tests::client::{MANAGEMENT_CHANNEL, unique};
+use kubemq_tests::client::{MANAGEMENT_CHANNEL, attributes, unique};
 use kubemq_tests::cluster::Cluster;
+use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::pubsub::request;
 use kubemq_tests::rest::Rest;
 use kubemq_tests::small_disk::SmallDisk;
@@ -229,6 +230,36 @@ async fn a_malformed_or_foreign_receipt_touches_no_message() {
     }
 
     assert!(Via::Rest.act(&server, "ack", &receipt).await);
+}
+
+#[tokio::test]
+async fn after_a_restore_a_receipt_settles_only_the_delivery_that_it_was_given_for() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("backup").display().to_string();
+    let server = Server::start().await;
+    set_rule([&server], "q", &json!({"lease": "1h"})).await;
+    send_jobs(&server, "q", &["saved1", "saved2"]).await;
+    let in_backup = lease_through_rest(&server, "q").await;
+    server.manage(&["backup", "save", &file]).await;
+
+    send_jobs(&server, "q", &["lost"]).await;
+    let of_saved_message = lease_through_rest(&server, "q").await;
+    let of_lost_message = lease_through_rest(&server, "q").await;
+
+    let mut restored = Server::prepare(Options::default());
+    printed(&kubemq(&["backup", "restore", &file, "--data", restored.data().to_str().unwrap()]).await, 0);
+    restored.restart().await;
+    send_jobs(&restored, "q", &["new"]).await;
+    let mut worker = Worker::connect(&restored, "q").await;
+    let jobs = [worker.take_expected("saved2").await, worker.take_expected("new").await];
+    assert_eq!(attributes(&jobs[1].message).sequence, of_lost_message.sequence, "the sequence is used again");
+
+    assert_not_held(&restored, &of_saved_message.receipt).await;
+    assert_not_held(&restored, &of_lost_message.receipt).await;
+    for receipt in [&in_backup.receipt, jobs[0].receipt(), jobs[1].receipt()] {
+        assert!(Via::Rest.act(&restored, "ack", receipt).await);
+    }
+    assert_eq!(worker.client.queue_info("q").await.waiting, 0);
 }
 
 #[tokio::test]
