@@ -187,7 +187,8 @@ pub enum FindingCode {
     UnauthenticatedSource,
     /// A node has set aside a log that may hold messages that the cluster lacks. The subject is the node.
     DivergedData,
-    /// A rule for a dead-letter queue has settings that dead letters are exempt from. The subject is the queue.
+    /// A rule for a dead-letter queue has settings that dead letters are exempt from, and the subject is the queue.
+    /// Or a rule in a file has settings that need an upgrade to be finalized.
     RuleCannotAct,
     /// A node's worker threads have been fully busy for ten seconds or more. The subject is the node.
     WorkersSaturated,

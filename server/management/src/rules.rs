@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kubemq_broker::NEWEST_LEVEL;
 use kubemq_gateway::{Gateway, Session};
 use kubemq_policy::rules::{DOCUMENT_PREFIX, Rule};
 use serde::Deserialize as _;
@@ -17,6 +18,8 @@ use crate::state::catch_up;
 pub const MAX_STORED_RULES: usize = 1000;
 /// How often a difference between the members' files is checked for the log.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the file's rules are compared with the protocol level. A new cluster has raised that before the first time.
+const UPGRADE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A document is a rule's settings. A summary has the whole rules, because the leader applies other members' too.
 pub const RULES: Kind = Kind {
@@ -99,7 +102,29 @@ pub(crate) async fn publish_and_compare(rules: Definitions, gateway: Gateway) {
             logged = members;
         }
     };
-    tokio::join!(publish, compare);
+    tokio::join!(publish, compare, log_rules_awaiting_upgrade(&gateway));
+}
+
+/// Logs the rules of the file that do not take full effect yet, until the upgrade is finalized.
+async fn log_rules_awaiting_upgrade(gateway: &Gateway) {
+    let mut logged = Vec::new();
+    loop {
+        gateway.runtime().clock.sleep(UPGRADE_CHECK_INTERVAL).await;
+        let level = gateway.catalog().documents().level();
+        if level >= NEWEST_LEVEL {
+            return;
+        }
+
+        let rules: Vec<String> = gateway.state().rules().current().awaiting_upgrade(level).map(name_of).collect();
+        if !rules.is_empty() && rules != logged {
+            tracing::warn!(
+                ?rules,
+                "rules in the configuration file have settings that do not take full effect until the upgrade is \
+                 finalized; upgrade all nodes, and remove `cluster.protocol` if it is set"
+            );
+        }
+        logged = rules;
+    }
 }
 
 #[cfg(test)]

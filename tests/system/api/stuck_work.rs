@@ -162,6 +162,24 @@ async fn what_an_older_member_would_ignore_waits_for_the_upgrade() {
 }
 
 #[tokio::test]
+async fn a_rule_of_the_file_that_needs_the_upgrade_is_reported() {
+    let rules = json!([
+        {"kind": "queues", "pattern": "jobs", "lease": "1m"},
+        {"kind": "queues", "pattern": "plain", "maxAge": "1h"},
+    ]);
+    let cluster = Cluster::start_with(&Options::of(&["CLUSTER_PROTOCOL=8", &format!("KUBEMQ_CHANNELS={rules}")])).await;
+    cluster.nodes[0].wait_for_log("do not take full effect until the upgrade is finalized").await;
+
+    let overview = Api::of(&cluster.nodes[0]).get("/overview").await;
+    let reported = overview["problems"].as_array().unwrap().iter().filter(|it| it["code"] == "rule_cannot_act");
+    let summaries: Vec<&Value> = reported.map(|finding| &finding["summary"]).collect();
+    assert_eq!(
+        summaries,
+        ["The rule queues/jobs has settings that do not take full effect until the upgrade is finalized."]
+    );
+}
+
+#[tokio::test]
 async fn the_prefetched_messages_of_a_binding_follow_a_pause_and_their_ttl() {
     let server = Server::start().await;
     let api = Api::of(&server);

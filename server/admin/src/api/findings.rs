@@ -10,7 +10,7 @@ use kubemq_connectors::engine::{DROPPED_EVENT, HELD_MESSAGE};
 use kubemq_management::definitions::reload_errors;
 use kubemq_management::inventory::{ChannelFigures, Oldest, Reports};
 use kubemq_management::schedules::ScheduleState;
-use kubemq_policy::rules::Exemption;
+use kubemq_policy::rules::{Exemption, Rule};
 use kubemq_port_kafka::{GroupUsage, Usage};
 use kubemq_runtime::UnixNanos;
 use kubemq_schema::quantities::format_size;
@@ -256,7 +256,7 @@ pub(super) fn of_files(call: &Call, names: &NodeNames) -> Vec<Finding> {
     findings
 }
 
-/// Reports the rules that cannot act on the dead letters in their queues.
+/// Reports the rules that cannot act on the dead letters in their queues, or before an upgrade is finalized.
 pub(super) fn of_rules(call: &Call) -> Vec<Finding> {
     let all = call.gateway.state().rules().current();
     let report = |exemption: &Exemption| {
@@ -268,7 +268,20 @@ pub(super) fn of_rules(call: &Call) -> Vec<Finding> {
         Finding { subject, kind: Some(ChannelKind::Queues), ..found }
     };
 
-    all.exemptions().iter().filter(|exemption| super::rules::may_see(call, exemption)).map(report).collect()
+    let report_early = |rule: &Rule| {
+        let summary = format!(
+            "The rule {}/{} has settings that do not take full effect until the upgrade is finalized.",
+            rule.kind().name(),
+            rule.pattern()
+        );
+        let advice = "Upgrade all nodes, and remove `cluster.protocol` if it is set.";
+        finding(FindingCode::RuleCannotAct, Severity::Warning, summary, advice)
+    };
+
+    let exempt = all.exemptions().iter().filter(|exemption| super::rules::may_see(call, exemption));
+    let early = all.awaiting_upgrade(call.gateway.catalog().documents().level());
+    let early = early.filter(|rule| call.session.may_see(rule.kind(), rule.pattern()));
+    exempt.map(report).chain(early.map(report_early)).collect()
 }
 
 /// Reports the schedules that cannot fire, or may not fire as their authors expect.

@@ -171,6 +171,11 @@ impl RuleSet {
         self.exemptions.get_or_init(|| exemptions::find(self, &self.in_force))
     }
 
+    /// Returns the rules of the file that need a higher protocol level than the cluster has. A new cluster has none yet.
+    pub fn awaiting_upgrade(&self, level: u32) -> impl Iterator<Item = &Rule> {
+        self.file.iter().filter(move |rule| level > 0 && rule.feature().is_some_and(|feature| feature.level() > level))
+    }
+
     /// Returns whether any rule in force has this setting.
     pub fn uses(&self, setting: &str) -> bool {
         self.in_force.iter().any(|rule| rule.spec().get(setting).is_some())
