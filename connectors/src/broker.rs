@@ -532,7 +532,10 @@ pub trait LocalQueue {
     /// Makes the queue itself wait, for all consumers, if it can. The message stays held.
     fn postpone(&self, wait: QueueWait);
 
-    /// Ends such a wait, because its message is skipped.
+    /// Returns how much longer the whole queue waits, if a consumer has postponed it.
+    fn remaining_wait(&self) -> Option<Duration>;
+
+    /// Ends a wait of [`Self::postpone`], because its message is skipped.
     fn end_wait(&self, id: u64);
 
     /// Returns the ids of the waits that have ended early since the last call, as `kubemq queues resume` ends them.

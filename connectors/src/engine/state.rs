@@ -277,6 +277,7 @@ impl State {
     }
 
     pub(super) fn current(&self) -> (Phase, String) {
+        let wait = self.waits.reason().or_else(|| self.waits.reason_of_queue());
         let inner = self.inner.lock();
         if inner.phase == Phase::Running {
             if let Some(reason) = inner.source_failures.values().next().or(inner.store_failure.as_ref()) {
@@ -287,7 +288,7 @@ impl State {
                 Some(Err(reason)) if !inner.was_rejected => Some(reason.as_str()),
                 _ => None,
             };
-            let reasons: Vec<String> = self.held.reason(outage).into_iter().chain(self.waits.reason()).collect();
+            let reasons: Vec<String> = self.held.reason(outage).into_iter().chain(wait).collect();
             if !reasons.is_empty() {
                 return (Phase::Waiting, reasons.join("; "));
             }

@@ -63,6 +63,8 @@ pub(super) async fn forward(
     accept: &(dyn Fn(Delivery) -> (StoredMessage, RetryRule) + Sync),
     stop: &CancellationToken,
 ) -> Result<(), Failure> {
+    context.state.waits.follow(consumer);
+
     let mut pipeline = Pipeline::new(context, consumer, fetching, stop);
     let mut fetch: Option<BoxFuture<'static, Result<Vec<Delivery>, Failure>>> = None;
     let mut stopped = pin!(stop.cancelled());

@@ -2,12 +2,14 @@
 //!
 //! A wait outlasts the message that caused it, unless an operator skips that message or resumes its queue.
 
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::Failure;
+use crate::broker::StoredConsumer;
 use crate::runtime::{self, Instant};
 
 /// The longest delay that a target can request with `Retry-After`.
@@ -38,6 +40,8 @@ struct Inner {
     /// Oldest first. Some may have ended.
     waits: Vec<Wait>,
     logged_at: Option<Instant>,
+    /// The consumers of this run. Their queues may still wait after an earlier run.
+    sources: Vec<Weak<dyn StoredConsumer>>,
 }
 
 #[derive(Debug)]
@@ -125,6 +129,23 @@ impl Waits {
 
     pub(super) fn clear(&self) {
         self.inner.lock().waits.clear();
+    }
+
+    /// Makes [`Self::reason_of_queue`] cover the queue of a source, for as long as its consumer exists.
+    pub(super) fn follow(&self, source: &Arc<dyn StoredConsumer>) {
+        let sources = &mut self.inner.lock().sources;
+
+        sources.retain(|source| source.strong_count() > 0);
+        sources.push(Arc::downgrade(source));
+    }
+
+    /// Describes for operators the wait of a whole source queue, if there is one.
+    pub(super) fn reason_of_queue(&self) -> Option<String> {
+        let sources = self.inner.lock().sources.clone();
+        let remaining = sources.iter().find_map(|source| source.upgrade()?.as_local_queue()?.remaining_wait())?;
+
+        let seconds = remaining.as_secs_f64().ceil();
+        Some(format!("its queue is postponed for another {seconds} s; `kubemq queues resume` ends that wait"))
     }
 
     /// Describes the oldest wait for operators.

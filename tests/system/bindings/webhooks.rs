@@ -215,6 +215,31 @@ async fn the_wait_of_a_key_outlasts_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn after_a_restart_a_binding_shows_that_its_queue_still_waits() {
+    let mut server = Server::start().await;
+    let service = Service::start();
+    let url = format!("http://127.0.0.1:{}/hook", service.port);
+    bind_hooks(&Api::of(&server), "none", json!({"url": url, "retry_after": "all"})).await;
+    let client = Client::connect(&server.grpc()).await;
+    client.fill_with([service.webhook("ann", "limited")]).await;
+    wait_until_covered(&Api::of(&server), "all messages").await;
+
+    // This is acknowledged after the wait, so the wait is committed too.
+    client.fill_with([service.webhook("bob", "later")]).await;
+    server.kill();
+    server.restart().await;
+
+    let api = Api::of(&server);
+    let binding =
+        api.get_when("/bindings/b", |it| it["status"]["error"].to_string().contains("queue is postponed")).await;
+    assert_eq!(binding["status"]["state"], "waiting");
+
+    api.ok("POST", "/channels/queues/hooks/purge", &Value::Null).await;
+    server.manage(&["queues", "resume", "hooks"]).await;
+    api.get_when("/bindings/b", |binding| binding["status"]["state"] == "running").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_skip_ends_the_wait_in_the_queue() {
     let server = Server::start().await;
     let service = Service::start();

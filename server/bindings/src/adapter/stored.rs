@@ -286,6 +286,14 @@ impl LocalQueue for QueueConsumer {
         waits.lock().begin(queue, wait);
     }
 
+    fn remaining_wait(&self) -> Option<Duration> {
+        let name = self.consumer.channel();
+        let end = self.state.read_local(|state| Some(state.channel(Pattern::Queue, name)?.jobs().queue_wait_end()))?;
+        let now = self.consumer.session().gateway().time().now().0;
+
+        (end > now).then(|| Duration::from_nanos(end - now))
+    }
+
     fn end_wait(&self, id: u64) {
         if let Some(waits) = &self.waits {
             waits.lock().end(id);
