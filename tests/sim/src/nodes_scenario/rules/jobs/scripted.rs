@@ -1,10 +1,14 @@
 //! Regression tests for bugs in leases, as short scripts with fixed faults.
 
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::join;
 use serde_json::json;
 
+use super::super::super::clients::{CLIENT, ClientContext};
 use super::super::super::scripted::{next_leader, scripted};
 use super::super::channel::Draft;
 use super::super::stage::{ColdStarts, Stage};
@@ -49,7 +53,7 @@ fn a_message_is_not_stuck_at_a_follower_that_reconnects_while_its_lease_begins()
 }
 
 #[test]
-fn a_leader_that_is_frozen_while_a_lease_begins_does_not_deliver_its_message() {
+fn a_leader_that_is_frozen_after_the_commit_of_a_lease_does_not_deliver_its_message() {
     scripted(|scenario, old| async move {
         let world = scenario.cluster.world();
         let rule = json!({"kind": "queues", "pattern": "leased", "lease": "1s"});
@@ -61,25 +65,38 @@ fn a_leader_that_is_frozen_while_a_lease_begins_does_not_deliver_its_message() {
         queue.channel.send(old, Draft::default()).await;
         stage.converge().await?;
 
-        let client = stage.client("worker", 0);
-        let lease_count = |node| queue.channel.inspect(node, |queue| queue.jobs().lease_count());
+        // The next leader ends the lease, and delivers the message.
         let take_over = async {
-            while lease_count(old) != Some(1) {
-                world.sleep(Duration::from_micros(1)).await;
-            }
-            world.freeze(old);
-            assert!(queue.jobs.lock().is_empty(), "the freeze came too late");
-
-            // The next leader ends the lease, and delivers the message.
             let new = next_leader(&scenario, old).await;
-            while queue.poll(&client, new, Worker::PROMPT).await == 0 {
+            while queue.poll(&stage.client("worker", 0), new, Worker::PROMPT).await == 0 {
                 world.sleep(Duration::from_millis(100)).await;
             }
             world.thaw(old);
         };
 
-        let (delivered, ()) = join(queue.poll(&client, old, Worker::PROMPT), take_over).await;
-        assert_eq!(delivered, 0);
+        let frozen =
+            scenario.run_client(old, Duration::from_secs(60), |context| take_and_freeze(context, queue.clone()));
+        assert_eq!(join(frozen, take_over).await.0, Some(0));
         queue.finish().await.map(drop)
     });
+}
+
+/// Takes a message, and freezes the node when it has applied the lease. Returns how many messages it has got.
+async fn take_and_freeze(context: ClientContext, queue: JobQueue) -> usize {
+    let session = context.running.node.session();
+    let consumer = session.receiver().consumer(CLIENT.to_owned(), "leased".to_owned()).unwrap().leasing();
+    let mut take = pin!(consumer.take(consumer.fetch(1, session.after(Duration::ZERO))));
+
+    let mut has_frozen = false;
+    let taken = poll_fn(|cx| {
+        if has_frozen || queue.channel.inspect(context.node, |queue| queue.jobs().lease_count()) == Some(0) {
+            return take.as_mut().poll(cx);
+        }
+
+        has_frozen = true;
+        context.scenario.cluster.world().freeze(context.node);
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    });
+    taken.await.map_or(0, |held| held.unsettled().count())
 }
