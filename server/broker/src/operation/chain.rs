@@ -46,8 +46,8 @@ pub enum Step {
         /// The messages.
         timers: Vec<TimerRef>,
     },
-    /// Runs an ack, a drop, a move, a deferral or a postponement only for those of its messages whose leases have the
-    /// token. Needs level 9.
+    /// Runs an ack, a drop, a move or a deferral only for those of its messages whose leases have the token. Needs
+    /// level 9.
     Leased {
         /// The token.
         token: u64,

@@ -110,7 +110,6 @@ fn a_leased_step_touches_only_the_messages_with_its_token() {
         Operation::Drop { channel: queue, sequences: all.clone(), reason: DropReason::ReceiveLimit },
         Operation::Move { from: queue, to, mode: MoveMode::Requeue, items: all.iter().map(item).collect() },
         Operation::Defer { channel: queue, items: deferrals },
-        JobOperation::Postpone { sequences: all, scope: WaitScope::Message, delay_ms: HOUR_MS }.on(queue),
     ];
 
     // The second message has another holder, and the third has none.
@@ -121,13 +120,12 @@ fn a_leased_step_touches_only_the_messages_with_its_token() {
         broker.apply(Operation::Chain { steps: vec![Step::Leased { token: 5, operation }] });
 
         let channel = broker.state.channel_by_id(queue).unwrap();
-        let waits = channel.jobs().message_waits().count() as u64;
         let removed = 3 - broker.unsettled("q").len() as u64;
         assert!(channel.is_unsettled(2) && channel.is_unsettled(3));
-        removed + waits + channel.totals().redelivered
+        removed + channel.totals().redelivered
     };
 
-    assert_eq!(settlements.map(effects), [1; 5]);
+    assert_eq!(settlements.map(effects), [1; 4]);
 }
 
 #[test]

@@ -56,12 +56,6 @@ pub(super) fn restrict_to_leases(
         }
         Operation::Move { from, items, .. } => items.retain(|item| is_own(*from, item.sequence)),
         Operation::Defer { channel, items } => items.retain(|item| is_own(*channel, item.sequence)),
-        Operation::Job { channel, operation } => {
-            let JobOperation::Postpone { sequences, .. } = &mut **operation else {
-                return Err(OperationError::Malformed);
-            };
-            *sequences = own(*channel, sequences);
-        }
         _ => return Err(OperationError::Malformed),
     }
     Ok(settlement)

@@ -414,8 +414,11 @@ impl Held {
         let Some(lease) = &self.lease else { return self.service.submit_failures(channel, returns, others) };
 
         let with_end = |(operation, sequences)| {
-            let steps = vec![Step::Leased { token: lease.token, operation }, Step::Run(lease.end(channel, sequences))];
-            Operation::Chain { steps }.to_bytes()
+            // A wait takes nothing from another holder, and its cause remains after the end of the lease.
+            let is_wait = matches!(operation, Operation::Job { .. });
+            let first = if is_wait { Step::Run(operation) } else { Step::Leased { token: lease.token, operation } };
+
+            Operation::Chain { steps: vec![first, Step::Run(lease.end(channel, sequences))] }.to_bytes()
         };
         let others = under_lease(Some(lease.token), others);
         self.service.0.proposer.submit(returns.into_iter().map(with_end).chain(others).collect())

@@ -68,8 +68,8 @@ impl Job {
             || stage.check_elapsed(self.extended..=time, LEASE).is_err()
     }
 
-    /// Returns whether the worker may have removed the message from its position by `time`, even if it no longer held it.
-    /// A settlement on a stream is valid for as long as the message is there.
+    /// Returns whether the worker may have removed the message from its position by `time`. Without a lease, a settlement
+    /// on a stream is valid for as long as the message is there.
     pub(super) fn may_have_removed(&self, time: u64) -> bool {
         let removes = self.ending == Some(Ending::Ack) || (self.ending == Some(Ending::Nack) && self.receipt.is_none());
 
@@ -81,8 +81,13 @@ impl Job {
         self.recipient.requested..=self.received
     }
 
-    /// Returns whether another delivery of the same message may have removed it by `time`.
+    /// Returns whether the worker may have lost the message to another by `time`, while it held it. A lease prevents that.
     pub(super) fn is_overtaken(&self, jobs: &[Self], time: u64) -> bool {
+        self.receipt.is_none() && self.may_be_gone(jobs, time)
+    }
+
+    /// Returns whether another delivery of the same message may have removed it by `time`.
+    pub(super) fn may_be_gone(&self, jobs: &[Self], time: u64) -> bool {
         let is_rival = |other: &&Self| other.sequence == self.sequence && other.received != self.received;
 
         jobs.iter().filter(is_rival).any(|other| other.may_have_removed(time))

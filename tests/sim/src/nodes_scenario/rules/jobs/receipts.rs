@@ -60,8 +60,7 @@ async fn call(queue: &JobQueue, client: &Client, index: usize, action: LeaseActi
 
     // The lease was over before this call could end it.
     let job = Job { ended: NEVER, ..queue.job(index) };
-    let is_overtaken = job.is_overtaken(&queue.jobs.lock(), stage.now());
-    if !is_overtaken && job.is_held_at(stage, stage.now()) {
+    if job.is_held_at(stage, stage.now()) {
         client.scenario.check(Err(format!("a lease has ended early, before {}: {job:?}", stage.now())));
     }
     Some(false)

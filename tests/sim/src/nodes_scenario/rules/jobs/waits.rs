@@ -15,7 +15,7 @@ pub(super) fn check(stage: &Stage, jobs: &[Job]) -> Result<(), String> {
         let later = &jobs[index + 1..];
 
         // A message that another worker has removed makes nothing wait.
-        for job in later.iter().take_while(|job| !postponed.is_overtaken(jobs, job.received.saturating_sub(1))) {
+        for job in later.iter().take_while(|job| !postponed.may_be_gone(jobs, job.received.saturating_sub(1))) {
             if is_covered(stage, postponed, scope, job) {
                 check_end(stage, postponed, delay, job)?;
             }
