@@ -1,13 +1,16 @@
 //! Guarantee: any node extends or settles a lease by its receipt, and a receipt never affects another delivery.
 
-use kubemq_proto::kubemq::Request;
+use kubemq_proto::kubemq::QueuesDownstreamRequestType::{AckAll, NAckAll, ReQueueAll};
 use kubemq_proto::kubemq::request::RequestType;
+use kubemq_proto::kubemq::{QueuesDownstreamRequest, Request};
 use kubemq_tests::api::Api;
-use kubemq_tests::client::{MANAGEMENT_CHANNEL, unique};
+use kubemq_tests::client::{MANAGEMENT_CHANNEL, attributes, unique};
 use kubemq_tests::cluster::Cluster;
+use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::pubsub::request;
 use kubemq_tests::rest::Rest;
-use kubemq_tests::{Client, Options, Server, connected_with};
+use kubemq_tests::small_disk::SmallDisk;
+use kubemq_tests::{Client, Options, Server, connected_with, settle, test_on_file_systems};
 use serde_json::{Value, json};
 
 use super::{RECEIPT_TAG, TENANT, Worker, send_jobs, set_rule};
@@ -156,6 +159,48 @@ async fn a_settlement_on_the_stream_after_an_ack_by_receipt_changes_nothing() {
     assert_eq!(worker.client.queue_info("q").await.waiting, 1);
 }
 
+#[tokio::test]
+async fn a_settlement_on_the_stream_of_an_earlier_holder_leaves_the_current_lease_alone() {
+    let server = Server::start().await;
+
+    for (kind, suffix) in [(AckAll, None), (NAckAll, None), (ReQueueAll, Some(".other"))] {
+        let queue = unique("jobs");
+        set_rule([&server], &queue, &json!({"lease": "1h"})).await;
+        send_jobs(&server, &queue, &["a1", "a2"]).await;
+        let mut late = Worker::connect(&server, &queue).await;
+
+        // The second message keeps the transaction open.
+        let (transaction, messages) = late.stream.hold(&queue, 2).await;
+        assert!(Via::Rest.act(&server, "nack", &messages[0].tags[RECEIPT_TAG]).await);
+        let current = lease_through_rest(&server, &queue).await;
+
+        set_rule([&server], &queue, &json!({"lease": "1h", "maxReceiveCount": 1})).await;
+        let re_queue_channel = suffix.map(|suffix| format!("{queue}{suffix}")).unwrap_or_default();
+        late.commit(QueuesDownstreamRequest { re_queue_channel, ..settle(kind, &transaction) }).await;
+
+        assert_not_held(&server, &messages[1].tags[RECEIPT_TAG]).await;
+        assert!(Via::Rest.act(&server, "ack", &current.receipt).await, "after {kind:?}");
+    }
+}
+
+test_on_file_systems!(on_a_full_disk_a_nack_makes_a_dead_letter_without_its_reason [tmpfs: Tmpfs]);
+
+async fn on_a_full_disk_a_nack_makes_a_dead_letter_without_its_reason(disk: SmallDisk) {
+    let data = Some(disk.path().join("data"));
+    let options = Options { data, errors_expected: true, ..Options::of(&["store.segmentSize=1MiB"]) };
+    let server = Server::start_with(options).await;
+    set_rule([&server], "q", &json!({"lease": "1h", "maxReceiveCount": 1})).await;
+    send_jobs(&server, "q", &["a1"]).await;
+    let receipt = lease_through_rest(&server, "q").await.receipt;
+
+    disk.leave_free(2 << 20).unwrap();
+    server.wait_for_metric("kubemq_store_nearly_full", |is_full| is_full > 0.0).await;
+
+    let failure = json!({"receipt": receipt, "error": "the mailbox is full"});
+    assert_eq!(Via::Query.call(&server, "nack", &failure).await, Ok(json!({"held": true})));
+    server.wait_for_queue("q.dead", &["a1"]).await;
+}
+
 /// Creates the queue `q` with one leased message, and returns its receipt.
 async fn lease_first_message(server: &Server) -> String {
     set_rule([server], "q", &json!({"lease": "1h"})).await;
@@ -185,6 +230,36 @@ async fn a_malformed_or_foreign_receipt_touches_no_message() {
     }
 
     assert!(Via::Rest.act(&server, "ack", &receipt).await);
+}
+
+#[tokio::test]
+async fn after_a_restore_a_receipt_settles_only_the_delivery_that_it_was_given_for() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("backup").display().to_string();
+    let server = Server::start().await;
+    set_rule([&server], "q", &json!({"lease": "1h"})).await;
+    send_jobs(&server, "q", &["saved1", "saved2"]).await;
+    let in_backup = lease_through_rest(&server, "q").await;
+    server.manage(&["backup", "save", &file]).await;
+
+    send_jobs(&server, "q", &["lost"]).await;
+    let of_saved_message = lease_through_rest(&server, "q").await;
+    let of_lost_message = lease_through_rest(&server, "q").await;
+
+    let mut restored = Server::prepare(Options::default());
+    printed(&kubemq(&["backup", "restore", &file, "--data", restored.data().to_str().unwrap()]).await, 0);
+    restored.restart().await;
+    send_jobs(&restored, "q", &["new"]).await;
+    let mut worker = Worker::connect(&restored, "q").await;
+    let jobs = [worker.take_expected("saved2").await, worker.take_expected("new").await];
+    assert_eq!(attributes(&jobs[1].message).sequence, of_lost_message.sequence, "the sequence is used again");
+
+    assert_not_held(&restored, &of_saved_message.receipt).await;
+    assert_not_held(&restored, &of_lost_message.receipt).await;
+    for receipt in [&in_backup.receipt, jobs[0].receipt(), jobs[1].receipt()] {
+        assert!(Via::Rest.act(&restored, "ack", receipt).await);
+    }
+    assert_eq!(worker.client.queue_info("q").await.waiting, 0);
 }
 
 #[tokio::test]

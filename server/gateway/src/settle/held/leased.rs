@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_broker::{ChannelId, JobOperation, Operation, Outcome, Sequences, State};
+use kubemq_broker::{ChannelId, JobOperation, Operation, Outcome, Sequences, State, Step};
 use kubemq_proto::stored;
 
 use super::Held;
@@ -57,6 +57,12 @@ impl Held {
             return false;
         }
 
+        // A snapshot may have skipped both the start and the end of a lease. Then only a release ends the reservation.
+        let are_held = |state: &State| sequences.iter().all(|sequence| self.has_lease(state, sequence));
+        if !self.service.0.shared_state.read(are_held) {
+            return false;
+        }
+
         let Some(lease) = &mut self.lease else { return false };
         lease.renewal = Some(self.service.renew(queue, Arc::clone(&self.channel), sequences, lease));
         true
@@ -78,6 +84,18 @@ impl Held {
         }
     }
 
+    /// Returns the token of the leases, if the messages have any.
+    pub(super) fn lease_token(&self) -> Option<u64> {
+        self.lease.as_ref().map(|lease| lease.token)
+    }
+
+    /// Returns the step that ends a chain unless the lease of a message is still this one, if it had a lease.
+    pub(super) fn lease_guard(&self, queue: ChannelId, sequences: &Sequences) -> Option<Step> {
+        let lease = self.lease.as_ref()?;
+
+        Some(Step::Run(self.service.extension(&self.channel, sequences.clone(), lease.token, lease.duration).on(queue)))
+    }
+
     /// Returns whether the lease of a message is still this one.
     pub(super) fn has_lease(&self, state: &State, sequence: u64) -> bool {
         let queue = self.channel_id.and_then(|queue| state.channel_by_id(queue));
@@ -94,18 +112,65 @@ impl Held {
     }
 }
 
+/// The operations for a failed delivery of a leased message.
+pub(crate) struct FailedDelivery {
+    /// Dead-letters or drops the message, if its policy says so.
+    pub(crate) removal: Option<Operation>,
+    /// Counts the delivery and starts the backoff, if the message stays in its queue.
+    pub(crate) retry: Operation,
+}
+
 impl Settlements {
-    /// Returns the operations that count a failed delivery of a leased message, and apply its policy.
-    pub(crate) fn failure_of(&self, channel: ChannelId, queue: &str, delivery: &Delivery) -> Vec<Operation> {
+    /// Applies the policy of a leased message whose delivery has failed.
+    pub(crate) fn failure_of(&self, channel: ChannelId, queue: &str, delivery: &Delivery) -> FailedDelivery {
         // Without a queue id or unsettled messages, dropping it releases nothing.
         let mut held = Held::new(self, queue);
         let message = held.policies.remember(delivery);
 
         let settings = held.settings();
-        let (retry, final_operations) = held.apply_policies(channel, vec![message], settings.as_deref());
-        let deferrals = held.deferrals(channel, &retry, held.backoff(settings.as_deref()));
+        let deferral = held.deferral(&message, held.backoff(settings.as_deref()));
+        let (_, removals) = held.apply_policies(channel, vec![message], settings.as_deref());
 
-        let final_operations = final_operations.iter().filter_map(|bytes| Operation::decode(bytes).ok());
-        deferrals.into_iter().map(|(operation, _)| operation).chain(final_operations).collect()
+        FailedDelivery {
+            removal: removals.first().and_then(|bytes| Operation::decode(bytes).ok()),
+            retry: Operation::Defer { channel, items: vec![deferral] },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt as _;
+    use kubemq_broker::LeaseGuard;
+    use kubemq_formats::Message;
+    use kubemq_storage::fs::MemoryDisk;
+
+    use super::*;
+    use crate::receive::Take;
+    use crate::testing::start;
+
+    #[tokio::test]
+    async fn a_lease_that_has_ended_before_its_start_is_confirmed_delivers_nothing() {
+        let node = start(&MemoryDisk::default()).await;
+        let session = node.session();
+        let proposer = node.gateway().proposer();
+        let message = Message { client: "c".into(), channel: "q".into(), body: "x".into(), ..Message::default() };
+        session.sender().send(message.into()).await.result.unwrap();
+        proposer.submit(vec![Operation::Raise { level: kubemq_broker::NEWEST_LEVEL }.to_bytes()]).await.unwrap();
+
+        let hour = Duration::from_secs(3600);
+        let mut held = session.receiver().take(Take::new("q", 1, session.after(hour))).await.unwrap();
+        held.lease = Some(HeldLease { token: 7, duration: hour, renewal: None });
+        let receipt = LeaseReceipt { queue: held.channel_id().unwrap(), sequence: 1, token: 7 };
+
+        let mut beginning = pin!(held.begin_leases());
+        assert_eq!(beginning.as_mut().now_or_never(), None);
+        let ended = proposer.submit(vec![receipt.end(LeaseGuard::Held).to_bytes()]).await;
+        assert_eq!(ended, Ok(vec![Outcome::Recorded]));
+
+        assert!(!beginning.await);
+        node.stop().await;
     }
 }

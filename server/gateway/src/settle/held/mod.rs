@@ -28,7 +28,7 @@ use super::leases::HeldLease;
 use super::{Destination, Settlements};
 use crate::Caller;
 use crate::delivery::{Delivery, decode_all};
-use crate::send::arrival::{Requeued, Verdict, millis};
+use crate::send::arrival::{Requeued, Verdict, millis, under_lease};
 use crate::traces::{HeldSpans, Tracer};
 use crate::unsettled::{Policies, Unsettled, UnsettledMessages};
 
@@ -304,7 +304,8 @@ impl Held {
         };
 
         let sequences = settled.iter().map(|message| message.sequence);
-        self.service.0.proposer.submit(split_operations(sequences, |sequences| Operation::Ack { channel, sequences }))
+        let acks = split_operations(sequences, |sequences| Operation::Ack { channel, sequences });
+        self.service.0.proposer.submit(under_lease(self.lease_token(), acks))
     }
 
     /// Marks the messages as being acknowledged, and returns those that were held. The caller submits the operations.
@@ -314,7 +315,7 @@ impl Held {
     }
 
     /// Runs `publish` and acknowledges the message in one step. Neither happens if the publish is rejected, or if the
-    /// message is already settled.
+    /// message is already settled or has lost its lease.
     pub(super) fn ack_with(&mut self, sequence: u64, publish: Operation) -> Submitted {
         self.spans.settle(&[sequence], "ack");
         let settled = self.settle(&[sequence]).pop();
@@ -323,8 +324,9 @@ impl Held {
 
         self.moving.insert(message);
         let sequences: Sequences = [sequence].into_iter().collect();
-        let alive = Step::Alive { channel, sequences: sequences.clone() };
-        let steps = vec![alive, Step::Run(publish), Step::Run(Operation::Ack { channel, sequences })];
+        let alive = || Step::Alive { channel, sequences: sequences.clone() };
+        let guard = self.lease_guard(channel, &sequences).unwrap_or_else(alive);
+        let steps = vec![guard, Step::Run(publish), Step::Run(Operation::Ack { channel, sequences })];
         self.service.0.proposer.submit(vec![Operation::Chain { steps }.to_bytes()])
     }
 
@@ -434,9 +436,15 @@ impl Held {
             return self.service.submit_failures(channel, returns, others, self.is_streaming);
         };
 
-        let with_ends =
-            returns.into_iter().flat_map(|(operation, sequences)| [operation, lease.end(channel, sequences)]);
-        self.service.0.proposer.submit(with_ends.map(|operation| operation.to_bytes()).chain(others).collect())
+        let with_end = |(operation, sequences)| {
+            // A wait takes nothing from another holder, and its cause remains after the end of the lease.
+            let is_wait = matches!(operation, Operation::Job { .. });
+            let first = if is_wait { Step::Run(operation) } else { Step::Leased { token: lease.token, operation } };
+
+            Operation::Chain { steps: vec![first, Step::Run(lease.end(channel, sequences))] }.to_bytes()
+        };
+        let others = under_lease(Some(lease.token), others);
+        self.service.0.proposer.submit(returns.into_iter().map(with_end).chain(others).collect())
     }
 
     /// Makes messages ready again, without counting their delivery.
@@ -491,22 +499,23 @@ impl Held {
         messages: &[Unsettled],
         backoff: Option<Backoff>,
     ) -> Vec<(Operation, Sequences)> {
-        let now = self.service.0.time.now().0;
-        let deferral = |message: &Unsettled| {
-            let random = &self.service.0.runtime.random;
-            let delay_ms = backoff.map_or(0, |backoff| millis(backoff.with_jitter(message.receive_count, random)));
-            let delay_ms = match message.expires_at {
-                0 => delay_ms,
-                at => delay_ms.min(millis(Duration::from_nanos(at.saturating_sub(now)) + EXPIRED_BACKOFF)),
-            };
-            Deferral { sequence: message.sequence, deliveries: message.receive_count, delay_ms }
-        };
-
         let piece = |messages: &[Unsettled]| {
-            let operation = Operation::Defer { channel, items: messages.iter().map(deferral).collect() };
-            (operation, messages.iter().map(|message| message.sequence).collect())
+            let items = messages.iter().map(|message| self.deferral(message, backoff)).collect();
+            (Operation::Defer { channel, items }, messages.iter().map(|message| message.sequence).collect())
         };
         messages.chunks(MAX_MOVE_ITEMS).map(piece).collect()
+    }
+
+    fn deferral(&self, message: &Unsettled, backoff: Option<Backoff>) -> Deferral {
+        let now = self.service.0.time.now().0;
+        let random = &self.service.0.runtime.random;
+        let delay_ms = backoff.map_or(0, |backoff| millis(backoff.with_jitter(message.receive_count, random)));
+        let delay_ms = match message.expires_at {
+            0 => delay_ms,
+            at => delay_ms.min(millis(Duration::from_nanos(at.saturating_sub(now)) + EXPIRED_BACKOFF)),
+        };
+
+        Deferral { sequence: message.sequence, deliveries: message.receive_count, delay_ms }
     }
 
     /// Returns the messages that may be delivered again, and the operations that dead-letter or drop the others.
@@ -587,7 +596,7 @@ impl Held {
         };
         let messages = settled.iter().map(requeued).collect();
         settled.into_iter().for_each(|message| self.moving.insert(message));
-        self.service.0.arrivals.requeue(channel, messages, to.queue)
+        self.service.0.arrivals.requeue(channel, messages, to.queue, self.lease_token())
     }
 
     /// Marks messages as unsettled again after the state machine rejected their move.

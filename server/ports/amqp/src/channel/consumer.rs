@@ -209,7 +209,7 @@ impl Consumer {
         let queue = self.recorded.queue.id;
         let mut changes = amqp.gateway().state().watch_documents(queue);
 
-        while !amqp.read(|state| state.channel_by_id(queue).is_some_and(|queue| self.recorded.is_active_in(queue))) {
+        while amqp.read(|state| state.channel_by_id(queue).is_some_and(|queue| !self.recorded.is_active_in(queue))) {
             changes.changed().await;
         }
     }

@@ -194,8 +194,8 @@ impl Reader {
         let max = self.tuning.max_channels;
 
         match (frame, &self.alive) {
-            (Frame::Method(Method::ChannelOpen(_)), _) if number > max => {
-                let reason = format!("channel {number} exceeds the negotiated channel_max ({max})");
+            (Frame::Method(Method::ChannelOpen(_)), _) if self.channels.len() >= max.into() => {
+                let reason = format!("number of channels opened has reached the negotiated channel_max ({max})");
                 Err(Code::NotAllowed.because(reason).in_method(ChannelOpen::ID))
             }
             (Frame::Method(Method::ChannelOpen(_)), Some((alive, _))) => {

@@ -70,6 +70,7 @@ impl Client {
                 return Ok(());
             }
 
+            self.require_memory()?;
             let document = binding.encode();
             let steps = vec![
                 source.require_id(binding.source),

@@ -101,6 +101,7 @@ impl Client {
         name: &[u8],
         declaration: &ExchangeDeclaration,
     ) -> Result<(), Exception> {
+        self.require_memory()?;
         let channel = self.exchange_address(name)?;
         let document = declaration.encode(&declaration.summarize("")?);
 

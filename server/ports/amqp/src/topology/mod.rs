@@ -95,6 +95,11 @@ impl Client {
         }
     }
 
+    /// Fails if the index has no memory for another document.
+    fn require_memory(&self) -> Result<(), Exception> {
+        self.amqp.gateway().arrivals().full_index_error().map_or(Ok(()), |error| Err(error.into()))
+    }
+
     /// Returns the steps that delete a channel, and record that in the audit trail.
     fn audited_deletion(&self, channel: &Address) -> impl Iterator<Item = Step> + use<> {
         let event: AuditEvent =

@@ -188,6 +188,11 @@ impl Client {
         stored: &StoredQueue,
         native: Option<ChannelId>,
     ) -> Result<Option<Claim>, Exception> {
+        // Consumers must be able to adopt the queue that they are to drain.
+        if native.is_none() {
+            self.require_memory()?;
+        }
+
         let queue = Address { kind: Kind::Queue, name: self.host.new_channel(name)? };
         let mut documents = vec![(DECLARATION.into(), stored.encode())];
 

@@ -125,7 +125,9 @@ impl Forwarder<'_> {
             match self.held.forward(sequence, routed, failure) {
                 Ok(commit) => return Ok(commit),
                 // These would block the others forever.
-                Err(Error::MessageTooLarge | Error::InvalidTag(_)) => return self.keep(sequence, message, death).await,
+                Err(Error::MessageTooLarge | Error::InvalidTag(_) | Error::Delay | Error::TooManyQueues(_)) => {
+                    return self.keep(sequence, message, death).await;
+                }
                 Err(error) => return Err(error.into()),
             }
         }
