@@ -158,8 +158,8 @@ impl<'a> Reader<'a> {
             "headers" if text == "{}" => {
                 self.properties.headers.get_or_insert_default();
             }
-            // The source connector's note about its own delivery.
-            "redelivered" => {}
+            // The notes of the source connector about its own delivery, and of the port about a dead letter.
+            "redelivered" | "forwarded" => {}
             _ => return self.read_string(name, text),
         }
 

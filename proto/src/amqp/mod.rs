@@ -37,6 +37,9 @@ pub use self::wire::DecodeError;
 /// How deep tables and arrays may nest. The outermost table counts.
 pub const MAX_DEPTH: usize = 64;
 
+/// The tag of a message whose `x-death` header the broker has written. It stands for no header or property.
+pub const FORWARDED_TAG: &str = "rabbitmq.forwarded";
+
 const PREFIX: &str = "rabbitmq.";
 
 /// Everything that AMQP carries with a message, apart from its body.

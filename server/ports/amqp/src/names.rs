@@ -85,6 +85,11 @@ impl VirtualHost {
     }
 }
 
+/// Returns the error for a client that declares a name under [`RESERVED_PREFIX`].
+pub(crate) fn reserved_name(kind: &str, name: &[u8]) -> Exception {
+    Code::AccessRefused.because(format_args!("{kind} name '{}' contains reserved prefix 'amq.*'", shown(name)))
+}
+
 /// Returns a name that cannot be guessed from earlier ones.
 pub(crate) fn generate(prefix: &str, random: &Random) -> Bytes {
     let mut seed = [0; 32];

@@ -7,7 +7,7 @@ use kubemq_proto::amqp::Table;
 use super::Channel;
 use crate::documents::{ExchangeDeclaration, QueueDeclaration};
 use crate::exception::{Code, Exception};
-use crate::names::{GENERATED_PREFIX, REPLY_QUEUE_PREFIX, REPLY_TO};
+use crate::names::{GENERATED_PREFIX, REPLY_QUEUE_PREFIX, REPLY_TO, RESERVED_PREFIX, reserved_name};
 use crate::protocol::{
     ExchangeBind, ExchangeBindOk, ExchangeDeclare, ExchangeDeclareOk, ExchangeDelete, ExchangeDeleteOk, ExchangeUnbind,
     ExchangeUnbindOk, QueueBind, QueueBindOk, QueueDeclare, QueueDeclareOk, QueueDelete, QueueDeleteOk, QueuePurge,
@@ -77,6 +77,11 @@ impl Channel {
         let QueueDeclare { queue: name, passive, durable, exclusive, auto_delete, arguments, .. } = method;
         if passive {
             return self.client.inspect_queue(&self.queue_name(name)?).await;
+        }
+
+        // Only the broker chooses such names, even if the queue exists.
+        if name.starts_with(RESERVED_PREFIX) {
+            return Err(reserved_name("queue", &name));
         }
 
         let declaration = QueueDeclaration { durable, exclusive, auto_delete, arguments, defaults: Table::default() };

@@ -212,7 +212,7 @@ impl Channel {
             Method::AccessRequest(_) => self.respond(AccessRequestOk { ticket: 1 }),
             // Some clients answer a cancel notification.
             Method::BasicCancelOk(_) => Ok(()),
-            other => Err(Code::CommandInvalid.because(format_args!("unexpected method {}", other.name()))),
+            other => Err(Code::CommandInvalid.because(format_args!("unimplemented method {}", other.name()))),
         }
     }
 

@@ -107,7 +107,7 @@ impl Reader {
                 (0, Frame::Method(method)) => Box::pin(self.execute(method)).await?,
                 (0, _) | (_, Frame::Heartbeat) => {
                     return Err(Code::UnexpectedFrame
-                        .because(format_args!("unexpected frame on channel {channel}"))
+                        .because(format_args!("type of frame is invalid on channel {channel}"))
                         .into());
                 }
                 (_, frame) => {
@@ -196,7 +196,7 @@ impl Reader {
         match (frame, &self.alive) {
             (Frame::Method(Method::ChannelOpen(_)), _) if self.channels.len() >= max.into() => {
                 let reason = format!("number of channels opened has reached the negotiated channel_max ({max})");
-                Err(Code::NotAllowed.because(reason).in_method(ChannelOpen::ID))
+                Err(Code::NotAllowed.because(reason))
             }
             (Frame::Method(Method::ChannelOpen(_)), Some((alive, _))) => {
                 let inbox = Inbox::open(&self.connection, number, alive.clone(), self.backlog.charge(bytes));

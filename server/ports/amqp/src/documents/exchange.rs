@@ -101,7 +101,7 @@ impl ExchangeDeclaration {
             })?
         } else {
             ExchangeKind::named(&self.kind)
-                .ok_or_else(|| invalid(format!("unknown exchange type '{}'", shown(&self.kind))))?
+                .ok_or_else(|| invalid(format!("invalid exchange type '{}'", shown(&self.kind))))?
         };
 
         for (name, _) in self.arguments.iter().chain(self.defaults.iter()) {

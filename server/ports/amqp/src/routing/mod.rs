@@ -14,7 +14,7 @@ use crate::exception::{Code, Exception};
 use crate::names::VirtualHost;
 
 /// The header with further routing keys.
-pub(crate) const CC: &str = "CC";
+const CC: &str = "CC";
 /// The same, but consumers do not see it.
 pub(crate) const BCC: &str = "BCC";
 /// The max number of keys in each of those headers.

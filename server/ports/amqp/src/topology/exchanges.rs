@@ -3,10 +3,10 @@
 use kubemq_broker::{ChannelId, Kind, State};
 use kubemq_policy::access::Action;
 
-use super::{Client, Comparison, check_size, reserved_name};
+use super::{Client, Comparison, check_size};
 use crate::documents::{Address, BINDINGS, DECLARATION, ExchangeDeclaration};
 use crate::exception::{Code, Exception, shown};
-use crate::names::RESERVED_PREFIX;
+use crate::names::{RESERVED_PREFIX, reserved_name};
 use crate::service::Removal;
 
 /// An exchange as it was found.

@@ -22,7 +22,7 @@ pub(crate) use self::consumers::RecordedConsumer;
 pub use self::listing::{BindingInfo, ExchangeInfo};
 pub(crate) use self::queues::Queue;
 use crate::documents::{Address, Holder, first_difference};
-use crate::exception::{Code, Exception, shown};
+use crate::exception::{Code, Exception};
 use crate::names::VirtualHost;
 use crate::service::Amqp;
 
@@ -108,10 +108,6 @@ impl Client {
 
         [channel.delete()].into_iter().chain(record.map(Step::Run))
     }
-}
-
-fn reserved_name(kind: &str, name: &[u8]) -> Exception {
-    Code::AccessRefused.because(format_args!("{kind} name '{}' contains reserved prefix 'amq.*'", shown(name)))
 }
 
 fn check_size(document: &[u8], subject: &str) -> Result<(), Exception> {

@@ -9,13 +9,13 @@ use kubemq_gateway::Session;
 use kubemq_policy::access::Action;
 use kubemq_policy::rules::QueueArguments;
 
-use super::{Client, Comparison, check_size, reserved_name};
+use super::{Client, Comparison, check_size};
 use crate::documents::{
     Address, CONSUMERS, DECLARATION, Declared, EXCLUSIVE_HOLDER, Holder, LAST_USE, QueueDeclaration, StoredQueue,
     Unreadable,
 };
 use crate::exception::{Code, Exception};
-use crate::names::{self, RESERVED_PREFIX};
+use crate::names::{self, RESERVED_PREFIX, reserved_name};
 use crate::service::{Claim, Claimed, Removal};
 
 /// The max time for which uses of an expiring queue share one record.

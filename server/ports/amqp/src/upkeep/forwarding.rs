@@ -13,7 +13,7 @@ use kubemq_gateway::receive::Consumer;
 use kubemq_gateway::send::Routed;
 use kubemq_gateway::settle::Held;
 use kubemq_gateway::{Caller, Error};
-use kubemq_proto::amqp::{Envelope, Table};
+use kubemq_proto::amqp::{Envelope, FORWARDED_TAG, Table};
 use kubemq_replica::Submitted;
 use kubemq_replica::catalog::RETRY_BACKOFF;
 use kubemq_status::LogLimiter;
@@ -21,15 +21,13 @@ use kubemq_status::LogLimiter;
 use super::deaths::{self, is_cycle};
 use crate::documents::{Address, Forwarding};
 use crate::exception::{Code, Exception};
-use crate::routing::{self, CC, Route, Selector};
+use crate::routing::{self, Route, Selector};
 use crate::service::Amqp;
 
 /// The max number of messages that are forwarded at once.
 const MAX_TAKE: usize = 256;
 /// How long one take waits for a message.
 const TAKE_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// Marks a message whose `x-death` the broker has written. No header becomes a tag of this name.
-const FORWARDED_TAG: &str = "rabbitmq.forwarded";
 
 /// Forwards the messages of a forward queue until it is deleted.
 pub(super) async fn run(amqp: &Amqp, id: ChannelId, name: Arc<str>) {
@@ -161,7 +159,6 @@ impl Forwarder<'_> {
         death.record(headers, message.tags.contains_key(FORWARDED_TAG));
 
         if let Some(key) = &to.routing_key {
-            headers.remove(CC);
             envelope.routing_key = key.clone();
             keys = vec![key.clone()];
         }
