@@ -9,6 +9,7 @@ import subprocess
 from pathlib import Path
 from xml.etree import ElementTree
 
+import relay
 from conversations.client import is_rabbitmq
 from processes import Failure, note
 
@@ -16,6 +17,12 @@ GO_TEST_TIMEOUT = 120
 PYTHON_TEST_TIMEOUT = 40
 # One of aio-pika's tests expects a connection to this port to be refused.
 REFUSING_PORT = 9999
+# These test nothing, and leave their connection open, unless the broker calls itself RabbitMQ.
+GO_TESTS_FOR_RABBITMQ = {
+    "TestIntegrationRecoverNotImplemented",
+    "TestRabbitMQQueueNackMultipleRequeue",
+    "TestRabbitMQQueueTTLGet",
+}
 
 
 def expected_results(suite, broker):
@@ -59,7 +66,8 @@ def test_amqp091_go(scope, broker, options):
     source = "".join(Path("amqp091-go", file).read_text() for file in ["integration_test.go", "connection_test.go"])
     names = [name for name in re.findall(r"^func (Test\w+)\(t ", source, re.M) if options.only in name]
 
-    results = [run_go_test(name, broker.urls[0]) for name in names]
+    urls = dict.fromkeys(GO_TESTS_FOR_RABBITMQ, relay.start(scope, broker.urls[0]))
+    results = [run_go_test(name, urls.get(name, broker.urls[0])) for name in names]
     compare(scope, results, expected_results("amqp091-go", broker), options)
 
 

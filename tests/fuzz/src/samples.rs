@@ -88,11 +88,12 @@ fn topology_operation(random: &Random, id: ChannelId, channel: Name) -> Operatio
             documents: (0..random.below(4)).map(|_| (bytes(), bytes())).collect(),
         },
         2 => {
-            let condition = match random.below(5) {
+            let condition = match random.below(6) {
                 0 => Condition::Missing,
                 1 => Condition::Is(id),
                 2 => Condition::IsEmpty,
                 3 => Condition::NoDocuments { prefix: bytes() },
+                4 => Condition::NothingFrom(id.0),
                 _ => Condition::Document { name: bytes(), value: bytes() },
             };
             let guard = Step::Channel { kind, name: channel.clone(), condition };

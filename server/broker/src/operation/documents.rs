@@ -11,6 +11,7 @@ const IS: u8 = 2;
 const IS_EMPTY: u8 = 3;
 const NO_DOCUMENTS: u8 = 4;
 const DOCUMENT: u8 = 5;
+const NOTHING_FROM: u8 = 6;
 
 /// What a [`Step::Channel`](super::Step::Channel) requires of its channel. All but the first require that it exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +22,8 @@ pub enum Condition {
     Is(ChannelId),
     /// It has no stored or delayed message.
     IsEmpty,
+    /// It has no delayed message, and has not assigned this sequence yet.
+    NothingFrom(u64),
     /// None of its documents has a name with this prefix.
     NoDocuments {
         /// The prefix.
@@ -44,6 +47,10 @@ impl Condition {
                 put_number(out, id.0);
             }
             Self::IsEmpty => out.put_u8(IS_EMPTY),
+            Self::NothingFrom(sequence) => {
+                out.put_u8(NOTHING_FROM);
+                put_number(out, *sequence);
+            }
             Self::NoDocuments { prefix } => {
                 out.put_u8(NO_DOCUMENTS);
                 put_slice(out, prefix);
@@ -61,6 +68,7 @@ impl Condition {
             MISSING => Ok(Self::Missing),
             IS => Ok(Self::Is(ChannelId(take_number(from)?))),
             IS_EMPTY => Ok(Self::IsEmpty),
+            NOTHING_FROM => Ok(Self::NothingFrom(take_number(from)?)),
             NO_DOCUMENTS => Ok(Self::NoDocuments { prefix: take_bytes(from)? }),
             DOCUMENT => Ok(Self::Document { name: take_bytes(from)?, value: take_bytes(from)? }),
             other => Err(DecodeError::UnknownCode(other)),

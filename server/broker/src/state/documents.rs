@@ -54,6 +54,7 @@ pub(super) fn holds(condition: &Condition, channel: Option<&Channel>) -> bool {
         Condition::Missing => false,
         Condition::Is(id) => channel.id() == *id,
         Condition::IsEmpty => channel.waiting() == 0 && channel.totals().delayed == 0,
+        Condition::NothingFrom(sequence) => channel.next_sequence() <= *sequence && channel.totals().delayed == 0,
         Condition::NoDocuments { prefix } => channel.documents().list(prefix).next().is_none(),
         Condition::Document { name, value } => channel.documents().get(name).unwrap_or(&Bytes::new()) == value,
     }

@@ -61,7 +61,14 @@ fn conditions_follow_their_channel() {
         assert!(!holds(&mut broker, condition.clone()), "{condition:?}");
     }
 
+    assert!(holds(&mut broker, Condition::NothingFrom(1)));
+    broker.apply(publish("q", 0, 0, 1));
+    assert!(!holds(&mut broker, Condition::NothingFrom(1)));
+    assert!(holds(&mut broker, Condition::NothingFrom(2)));
+    broker.apply(Operation::Ack { channel: id, sequences: [1].into_iter().collect() });
+
     broker.apply(publish("q", 1_000, 0, 1));
+    assert!(!holds(&mut broker, Condition::NothingFrom(2)), "a delayed message counts");
     assert!(!holds(&mut broker, Condition::IsEmpty), "a delayed message counts");
 
     broker.apply(Operation::Delete { kind: Kind::Queue, channel: name("q") });

@@ -12,7 +12,7 @@ use kubemq_policy::rules::QueueArguments;
 use super::{Client, Comparison, check_size};
 use crate::documents::{
     Address, CONSUMERS, DECLARATION, Declared, EXCLUSIVE_HOLDER, Holder, LAST_USE, QueueDeclaration, StoredQueue,
-    Unreadable,
+    Unreadable, has_any,
 };
 use crate::exception::{Code, Exception};
 use crate::names::{self, RESERVED_PREFIX, reserved_name};
@@ -20,6 +20,8 @@ use crate::service::{Claim, Claimed, Removal};
 
 /// The max time for which uses of an expiring queue share one record.
 const MAX_USE_SLACK: Duration = Duration::from_secs(1);
+/// The min of that time. A queue must outlast its own declaration.
+const MIN_USE_SLACK: Duration = Duration::from_millis(100);
 
 /// A queue as it was found.
 #[derive(Clone, Debug)]
@@ -69,7 +71,7 @@ impl Queue {
 }
 
 fn use_slack(expires: Duration) -> Duration {
-    (expires / 4).min(MAX_USE_SLACK)
+    (expires / 4).clamp(MIN_USE_SLACK, MAX_USE_SLACK)
 }
 
 impl Client {
@@ -272,12 +274,21 @@ impl Client {
     /// Deletes a queue if it exists, and returns the number of its ready messages.
     pub(crate) async fn delete_queue(&self, name: &[u8], if_unused: bool, if_empty: bool) -> Result<u64, Exception> {
         let Some(queue) = self.permitted_queue(name, Action::Write).await? else { return Ok(0) };
+        let obstacle = |state: &str| {
+            Code::PreconditionFailed.because(format_args!("{} {state}", self.host.describe(Kind::Queue, name)))
+        };
+
+        // As in RabbitMQ, messages in flight do not count. One that arrives after the count does.
+        let next_sequence = self.amqp.read(|state| state.channel_by_id(queue.id).map_or(0, Channel::next_sequence));
         let (ready, _) = self.count(&queue).await?;
+        if if_empty && ready > 0 {
+            return Err(obstacle("not empty"));
+        }
 
         let channel = queue.address.clone();
         let mut steps = vec![channel.require_id(queue.id)];
         steps.extend(if_unused.then(|| channel.require_none(CONSUMERS)));
-        steps.extend(if_empty.then(|| channel.require(Condition::IsEmpty)));
+        steps.extend(if_empty.then(|| channel.require(Condition::NothingFrom(next_sequence))));
         if queue.exclusive_holder.is_some() {
             steps.push(channel.delete());
         } else {
@@ -285,13 +296,12 @@ impl Client {
         }
         self.amqp.remove(vec![Removal { channel, steps }]).await?;
 
-        let is_used = |queue: &Channel| if_unused && crate::documents::has_any(queue, CONSUMERS);
-        let obstacle = match self.amqp.read(|state| state.channel_by_id(queue.id).map(is_used)) {
-            None => return Ok(ready),
-            Some(is_used) if is_used || !if_empty => "in use",
-            Some(_) => "not empty",
-        };
-        Err(Code::PreconditionFailed.because(format_args!("{} {obstacle}", self.host.describe(Kind::Queue, name))))
+        let is_used = |queue: &Channel| if_unused && has_any(queue, CONSUMERS);
+        match self.amqp.read(|state| state.channel_by_id(queue.id).map(is_used)) {
+            None => Ok(ready),
+            Some(is_used) if is_used || !if_empty => Err(obstacle("in use")),
+            Some(_) => Err(obstacle("not empty")),
+        }
     }
 
     /// Returns the session for work on a queue. The creator of a server-named queue has every right on it.
