@@ -144,7 +144,7 @@ impl From<FrameError> for Exception {
         let codes = [Code::SyntaxError, Code::CommandInvalid, Code::UnexpectedFrame, Code::InternalError];
         let code = codes.into_iter().find(|code| *code as u16 == error.code());
 
-        code.unwrap_or(Code::FrameError).because(&error).in_method(error.method_id())
+        code.unwrap_or(Code::FrameError).because(error).in_method(error.method_id())
     }
 }
 

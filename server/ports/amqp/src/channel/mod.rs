@@ -37,7 +37,7 @@ const MAX_BATCH: usize = 1_024;
 /// What a client asks of a channel.
 pub(crate) enum Request {
     Method(Method),
-    Publish(BasicPublish, Publication),
+    Publish(BasicPublish, Box<Publication>),
     /// A message that was rejected before its body was read.
     Invalid(Exception),
 }
@@ -227,7 +227,6 @@ impl Channel {
         self.connection.output.send(self.number, method);
     }
 
-    #[expect(clippy::unnecessary_wraps, reason = "it is the result of a method")]
     fn respond(&self, method: impl Into<Method>) -> Result<(), Exception> {
         self.respond_unless(false, method)
     }

@@ -15,7 +15,7 @@ impl Channel {
     pub(super) async fn publish(
         &mut self,
         method: &BasicPublish,
-        mut message: Publication,
+        mut message: Box<Publication>,
         charge: Charge,
         freshness: &mut Freshness,
     ) -> Result<(), Exception> {
@@ -29,7 +29,7 @@ impl Channel {
         }
 
         let route = self.client.prepare(&mut message, method.mandatory, freshness).await?;
-        let returned = method.mandatory.then(|| Box::new(message));
+        let returned = method.mandatory.then_some(message);
         let mut publish =
             Publish { progress: Arc::clone(&self.progress), confirm: None, returned, charge: Some(charge) };
 

@@ -14,14 +14,14 @@ pub(super) enum Assembly {
     #[default]
     Idle,
     AwaitsHeader(BasicPublish),
-    AwaitsBody(Box<Partial>),
+    AwaitsBody(Partial),
     /// This many bytes of a rejected message are yet to come.
     Discards(u64),
 }
 
 pub(super) struct Partial {
     method: BasicPublish,
-    properties: Properties,
+    message: Box<Publication>,
     size: usize,
     /// It grows as bytes arrive, whatever size the header states.
     body: Vec<u8>,
@@ -33,15 +33,12 @@ impl Assembly {
         match (std::mem::take(self), frame) {
             (Self::Idle, Frame::Method(Method::BasicPublish(method))) => *self = Self::AwaitsHeader(method),
             (Self::Idle, Frame::Method(method)) => return Ok(Some(Request::Method(method))),
-            (Self::AwaitsHeader(method), Frame::Header { body_size: 0, properties }) => {
-                return Ok(Some(publish(method, properties, Bytes::new())));
-            }
             (Self::AwaitsHeader(method), Frame::Header { body_size, properties }) => {
                 let Some(size) = usize::try_from(body_size).ok().filter(|size| *size <= max_body_bytes) else {
                     *self = Self::Discards(body_size);
                     return Ok(Some(Request::Invalid(too_large(body_size, max_body_bytes))));
                 };
-                *self = Self::AwaitsBody(Box::new(Partial { method, properties, size, body: Vec::new() }));
+                return self.add_body(Partial::new(method, properties, size), Bytes::new());
             }
             (Self::AwaitsBody(partial), Frame::Body(bytes)) => return self.add_body(partial, bytes),
             (Self::Discards(remaining), Frame::Body(bytes)) => {
@@ -55,9 +52,9 @@ impl Assembly {
         Ok(None)
     }
 
-    fn add_body(&mut self, mut partial: Box<Partial>, bytes: Bytes) -> Result<Option<Request>, Exception> {
+    fn add_body(&mut self, mut partial: Partial, bytes: Bytes) -> Result<Option<Request>, Exception> {
         if partial.body.is_empty() && bytes.len() == partial.size {
-            return Ok(Some(publish(partial.method, partial.properties, bytes)));
+            return Ok(Some(partial.finish(bytes)));
         }
         if partial.body.len() + bytes.len() > partial.size {
             return Err(Code::FrameError.because("the body is larger than its header states"));
@@ -65,7 +62,8 @@ impl Assembly {
 
         partial.body.extend_from_slice(&bytes);
         if partial.body.len() == partial.size {
-            return Ok(Some(publish(partial.method, partial.properties, partial.body.into())));
+            let body = std::mem::take(&mut partial.body);
+            return Ok(Some(partial.finish(body.into())));
         }
         *self = Self::AwaitsBody(partial);
         Ok(None)
@@ -89,11 +87,20 @@ impl Assembly {
     }
 }
 
-fn publish(mut method: BasicPublish, properties: Properties, body: Bytes) -> Request {
-    let exchange = std::mem::take(&mut method.exchange);
-    let routing_key = std::mem::take(&mut method.routing_key);
+impl Partial {
+    fn new(mut method: BasicPublish, properties: Properties, size: usize) -> Self {
+        let exchange = std::mem::take(&mut method.exchange);
+        let routing_key = std::mem::take(&mut method.routing_key);
+        let envelope = Envelope { exchange, routing_key, properties };
 
-    Request::Publish(method, Publication { envelope: Envelope { exchange, routing_key, properties }, body })
+        Self { method, message: Box::new(Publication { envelope, body: Bytes::new() }), size, body: Vec::new() }
+    }
+
+    fn finish(mut self, body: Bytes) -> Request {
+        self.message.body = body;
+
+        Request::Publish(self.method, self.message)
+    }
 }
 
 fn too_large(size: u64, max: usize) -> Exception {

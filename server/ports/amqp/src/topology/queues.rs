@@ -218,9 +218,10 @@ impl Client {
         let mut operations = vec![Operation::Chain { steps }];
         operations.extend(stored.prepare_forward_queue(&queue)?);
 
-        if self.amqp.commit(&operations).await?.first() != Some(&true) {
-            // Another channel of this connection may have declared it, and then has the claim.
-            claim.take().map(Claim::forget);
+        // Otherwise another channel of this connection may have declared it, and then has the claim.
+        let is_created = self.amqp.commit(&operations).await?.first() == Some(&true);
+        if let Some(claim) = claim.take_if(|_| !is_created) {
+            claim.forget();
         }
         Ok(claim)
     }
