@@ -253,4 +253,4 @@ def write(results):
     if clients := only(CLIENT_ROWS, results):
         replace_section(PAGE, CLIENTS_MARKER, clients_summary(clients))
     if jobs := only(JOB_ROWS, results):
-        replace_section(DETAILS_PAGE, JOBS_MARKER, jobs_summary(jobs))
+        replace_section(PAGE, JOBS_MARKER, jobs_summary(jobs))

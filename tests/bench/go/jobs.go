@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log"
+	"math/rand/v2"
 	"slices"
 	"strconv"
 	"sync/atomic"
@@ -14,7 +15,7 @@ import (
 
 const (
 	tenantTag = "tenant"
-	// How long a worker of quietTenant takes for a job, and how often the quiet tenant sends one.
+	// How long a worker of quietTenant takes for a job on average, and how often the quiet tenant sends one.
 	jobDuration      = 5 * time.Millisecond
 	quietJobInterval = 10 * time.Millisecond
 )
@@ -52,7 +53,8 @@ func quietTenant(m *meter) {
 		if message.Tags[tenantTag] == tenant {
 			received <- time.Now()
 		}
-		time.Sleep(jobDuration)
+		// With equal jobs, the workers would share each flush and fall into step, so that all are busy at once.
+		time.Sleep(rand.N(2 * jobDuration))
 	}
 	for i := range *connections {
 		startKubeMQJobs(fmt.Sprint("worker-", i), run, func() {})
