@@ -74,14 +74,16 @@ impl Ports {
         };
         let grpc = GrpcPort::new(config.grpc.address, options, clock);
 
+        let amqp = AmqpPort::new(config.amqp.clone());
         let rest = RestPort {
             address: config.rest.enable.then_some(config.rest.address),
             is_optional: !config.rest.port_is_explicit,
             options: config.rest.options.clone(),
             grpc: grpc.clone(),
+            extra_routes: amqp.publish_route().into_iter().collect(),
         };
 
-        Self { grpc, rest, kafka: KafkaPort::new(config.kafka.clone()), amqp: AmqpPort::new(config.amqp.clone()) }
+        Self { grpc, rest, kafka: KafkaPort::new(config.kafka.clone()), amqp }
     }
 
     /// Returns the ports in the order of the ready line.
@@ -94,6 +96,16 @@ impl Ports {
         self.kafka.kafka()
     }
 
+    /// Gives the management API the services of the ports, once a node has started.
+    pub(crate) fn share_services(&self, handles: &admin::NodeHandles) {
+        if let Some(kafka) = self.kafka.kafka() {
+            handles.topics.get_or_init(|| kafka);
+        }
+        if let Some(amqp) = self.amqp.amqp() {
+            handles.exchanges.get_or_init(|| amqp);
+        }
+    }
+
     /// Returns what the management API shows of the configuration and of the bound ports.
     pub(crate) fn admin_setup(&self, config: &Config, bound: &[Listening]) -> admin::Setup {
         let server_info = self.grpc.server_info();
@@ -103,6 +115,7 @@ impl Ports {
             started: server_info.started,
             grpc_port: bound_main_address(config, bound).port(),
             rest_port: address_of(bound, RestPort::KEY).map(|address| address.port()),
+            virtual_hosts: config.amqp.iter().flat_map(|amqp| amqp.connections.virtual_hosts.clone()).collect(),
             settings: config::listing(config),
             retention: config.retention.clone(),
             keys: config::admin_keys::for_admin(),

@@ -11,14 +11,43 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
+use kubemq_gateway::Session;
 use kubemq_listener::bind::{BindError, listen};
 use kubemq_node::OpenedNode;
 use kubemq_runtime::{OnFailure, Task};
 use tokio::net::TcpListener;
 
 use crate::admission::Admission;
+
+/// A `POST` route that one protocol adds to the HTTP port of another, which admits its calls and reads their bodies.
+#[derive(Clone)]
+pub struct JsonRoute {
+    /// The path, with `{name}` for each parameter.
+    pub path: &'static str,
+    /// Responds to a call.
+    pub handle: Arc<dyn Fn(JsonCall) -> BoxFuture<'static, JsonResponse> + Send + Sync>,
+}
+
+/// An admitted call of a [`JsonRoute`].
+pub struct JsonCall {
+    /// The caller's session.
+    pub session: Session,
+    /// The decoded parameters of the path, in order.
+    pub parameters: Vec<String>,
+    /// The body, which has not been parsed.
+    pub body: Bytes,
+}
+
+/// The response of a [`JsonRoute`].
+pub struct JsonResponse {
+    /// The HTTP status.
+    pub status: u16,
+    /// The JSON text.
+    pub body: String,
+}
 
 /// A wire protocol for clients.
 pub trait Port: Send + Sync {

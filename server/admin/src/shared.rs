@@ -8,6 +8,7 @@ use kubemq_gateway::Gateway;
 use kubemq_maintenance::retention::Retention;
 use kubemq_management::Management;
 use kubemq_peers::{Members, StartupProgress};
+use kubemq_port_amqp::Amqp;
 use kubemq_port_kafka::Kafka;
 use kubemq_runtime::UnixNanos;
 use kubemq_schema::listing::Line;
@@ -25,6 +26,8 @@ pub struct NodeHandles {
     pub management: Arc<OnceLock<Management>>,
     /// Kafka's topics and groups.
     pub topics: Arc<OnceLock<Kafka>>,
+    /// The exchanges and declarations of the AMQP port.
+    pub exchanges: Arc<OnceLock<Amqp>>,
     /// The node's metrics.
     pub metrics: Arc<OnceLock<Metrics>>,
     /// The bindings that this node has, whether or not they run here.
@@ -46,6 +49,8 @@ pub struct Setup {
     pub grpc_port: u16,
     /// The port of REST clients, if it is open.
     pub rest_port: Option<u16>,
+    /// The virtual hosts of the AMQP port apart from `/`.
+    pub virtual_hosts: Vec<String>,
     /// The effective settings.
     pub settings: Vec<Line>,
     /// The default retention of stored events.

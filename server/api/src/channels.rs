@@ -141,6 +141,11 @@ pub struct ChannelDetails {
     pub compacted_by: Option<String>,
     /// The limits and rule settings that apply to the channel.
     pub settings: Vec<ChannelSetting>,
+    /// What an AMQP client or an import has declared about a queue.
+    pub declaration: Option<crate::QueueDeclaration>,
+    /// Of the first 1000 bindings to a queue, those from exchanges that the caller may see.
+    #[serde(default)]
+    pub exchange_bindings: Vec<crate::ExchangeBinding>,
     /// The connected clients that consume from the channel. Empty unless the caller is an admin.
     pub clients: Vec<ChannelClient>,
     /// Up to an hour of samples, the oldest first. Only the 100 busiest channels have them.

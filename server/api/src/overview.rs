@@ -148,6 +148,8 @@ pub enum FindingCode {
     DeadLetters,
     /// Messages wait in a queue that has no consumer. The subject is the queue.
     NoConsumers,
+    /// Dead letters have waited for a minute to be forwarded to their exchange. The subject is the queue that holds them.
+    ForwardingStuck,
     /// An operator has paused a queue. The subject is the queue.
     QueuePaused,
     /// Sends were rejected in the last minute. The subject is the channel.

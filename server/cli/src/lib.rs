@@ -9,7 +9,7 @@
 //! | [`queues`], [`events_store`], [`events`], [`requests`], [`schedules`] | The commands that send and receive |
 //! | `causes`, `export`, `import` | Counting dead letters by cause; writing messages to a file and reading them from one |
 //! | `attach`, `browse`, `event_flags` | Subcommands and flags that they share |
-//! | [`jobs`], [`rules`], [`quotas`], [`subscribers`], [`transactions`], [`clients`], [`users`], [`teams`], [`audit`], [`bucket`], [`top`], [`contexts`], [`ping`] | The other commands |
+//! | [`exchanges`], [`jobs`], [`rules`], [`quotas`], [`subscribers`], [`transactions`], [`clients`], [`users`], [`teams`], [`audit`], [`bucket`], [`top`], [`contexts`], [`ping`] | The other commands |
 //! | `hints` | Why a command receives nothing |
 //! | [`channels`], `selection` | Listing channels and selecting messages, which other commands use too |
 //! | [`definitions`] | What the commands for rules, schedules and bindings share |
@@ -34,6 +34,7 @@ mod event_flags;
 pub mod event_json;
 pub mod events;
 pub mod events_store;
+pub mod exchanges;
 mod export;
 pub mod flags;
 mod hints;

@@ -20,7 +20,7 @@ use std::process::ExitCode;
 use clap::Parser as _;
 use kubemq_cli::output::{self, CommandOutcome, Failure};
 use kubemq_cli::{
-    audit, bucket, channels, clients, contexts, events, events_store, jobs, ping, queues, quotas, requests, rules,
+    audit, bucket, channels, clients, contexts, events, events_store, exchanges, jobs, ping, queues, quotas, requests, rules,
     schedules, subscribers, teams, top, transactions, users,
 };
 
@@ -69,6 +69,8 @@ enum Command {
     Queries(requests::Queries),
     #[command(visible_aliases = ["channel", "ch"])]
     Channels(channels::Channels),
+    #[command(visible_alias = "exchange")]
+    Exchanges(exchanges::Exchanges),
     #[command(visible_alias = "rule")]
     Rules(rules::Rules),
     #[command(visible_alias = "quota")]
@@ -141,6 +143,7 @@ impl Cli {
             Command::Commands(commands) => commands.run(),
             Command::Queries(queries) => queries.run(),
             Command::Channels(channels) => channels.run(),
+            Command::Exchanges(exchanges) => exchanges.run(),
             Command::Rules(rules) => rules.run(),
             Command::Quotas(quotas) => quotas.run(),
             Command::Subscribers(subscribers) => subscribers.run(),

@@ -163,7 +163,7 @@ fn attach(
     let spans = Arc::<SpanCounters>::default();
     let traces = start_traces(config, node, &spans);
     let management = handles.management.get_or_init(|| management);
-    handles.topics.get_or_init(|| topics.clone());
+    ports.share_services(handles);
     let schedules = management.schedules.clone();
     handles
         .metrics

@@ -1,5 +1,6 @@
 //! What only one node knows, and reports to the node that an operator asks: its clients, counters and disk.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use super::certificates::CertificateExpiry;
 use super::channel_counters::ChannelCounters;
 use super::protections::ProtectionReport;
 use super::quarantine::Quarantine;
+use super::traffic::ExchangeCounts;
 
 /// One node's report. It travels as JSON, so that later versions can add to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +58,8 @@ pub struct NodeReport {
     pub pack_jobs: Vec<OverduePackJob>,
     /// The channels in which offsets hold events beyond the default age. Only the leader has any.
     pub spared_events: Vec<SparedEvents>,
+    /// The counters of exchanges, by name.
+    pub exchanges: BTreeMap<String, ExchangeCounts>,
     /// The node's clients, if they were asked for.
     pub clients: Vec<ClientReport>,
 }

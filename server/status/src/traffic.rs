@@ -9,9 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kubemq_broker::{Kind, Outcome};
+use kubemq_formats::names::is_server_named_queue;
 use kubemq_raft::ClockOffset;
 use kubemq_runtime::{FixedHashMap, UnixNanos};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 /// The maximum number of channels with their own rows, per pattern and direction.
 pub const MAX_CHANNELS: usize = 1_000;
@@ -19,6 +21,14 @@ pub const MAX_CHANNELS: usize = 1_000;
 pub const MAX_LABEL_BYTES: usize = 256;
 /// The label of the row for clients or channels without one of their own.
 pub const OTHERS: &str = "_other";
+/// The label that all server-named queues share, because each has a new name and a short life.
+pub const TEMPORARY: &str = "_temporary";
+
+/// Returns the label of a queue in the metrics, provided that there is room for it.
+#[must_use]
+pub fn queue_label(queue: &str) -> &str {
+    if is_server_named_queue(queue) { TEMPORARY } else { queue }
+}
 
 /// A category of traffic in the metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -101,7 +111,7 @@ impl TrafficRow {
     /// Returns the channel and the client. One that shares the row with others has an empty name.
     #[must_use]
     pub fn names(&self) -> (&str, &str) {
-        [&*self.channel, &*self.client].map(|name| if name == OTHERS { "" } else { name }).into()
+        [&*self.channel, &*self.client].map(|name| if name == OTHERS || name == TEMPORARY { "" } else { name }).into()
     }
 
     fn new(channel: &str, client: &str, covers_all_clients: bool) -> Arc<Self> {
@@ -150,6 +160,16 @@ pub struct Counts {
     pub last_seen: u64,
 }
 
+/// What a node has counted for an exchange since it started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ExchangeCounts {
+    /// Messages that clients published to it.
+    pub published: u64,
+    /// Messages that reached no queue and were dropped.
+    pub unroutable: u64,
+}
+
 /// The traffic counters of a node. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Traffic {
@@ -162,6 +182,8 @@ struct Rows {
     channels: BTreeMap<(TrafficKind, Side), FixedHashMap<Box<str>, Clients>>,
     /// The number of per-client rows.
     named: usize,
+    /// The messages that reached no queue, by exchange.
+    unroutable: BTreeMap<String, u64>,
 }
 
 #[derive(Debug, Default)]
@@ -181,9 +203,12 @@ impl Traffic {
 
     /// Returns the row that counts messages of `client` and `channel`.
     pub fn row(&self, category: impl Into<TrafficKind>, side: Side, channel: &str, client: &str) -> Arc<TrafficRow> {
+        let category = category.into();
+        let channel = if category == Kind::Queue.into() { queue_label(channel) } else { channel };
+
         let mut rows = self.rows.lock();
-        let Rows { channels, named } = &mut *rows;
-        let channels = channels.entry((category.into(), side)).or_default();
+        let Rows { channels, named, .. } = &mut *rows;
+        let channels = channels.entry((category, side)).or_default();
         let has_name =
             channel.len() <= MAX_LABEL_BYTES && (channels.len() < MAX_CHANNELS || channels.contains_key(channel));
         let channel = if has_name { channel } else { OTHERS };
@@ -204,6 +229,34 @@ impl Traffic {
         Arc::clone(clients.others.get_or_insert_with(|| TrafficRow::new(channel, others, self.max_client_rows == 0)))
     }
 
+    /// Counts a message that an exchange dropped. The exchanges beyond [`MAX_CHANNELS`] share one count.
+    pub fn count_unroutable(&self, exchange: &str) {
+        let counts = &mut self.rows.lock().unroutable;
+        let label = if counts.len() < MAX_CHANNELS || counts.contains_key(exchange) { exchange } else { OTHERS };
+
+        *counts.entry(label.to_owned()).or_default() += 1;
+    }
+
+    /// Returns the counts of the messages that reached no queue, by exchange.
+    pub fn unroutable(&self) -> BTreeMap<String, u64> {
+        self.rows.lock().unroutable.clone()
+    }
+
+    /// Returns the counters of each exchange, summed over its clients.
+    pub fn exchanges(&self) -> BTreeMap<String, ExchangeCounts> {
+        let rows = self.rows.lock();
+        let mut all = BTreeMap::<String, ExchangeCounts>::new();
+
+        for (exchange, clients) in rows.channels.get(&(Kind::Exchange.into(), Side::Send)).into_iter().flatten() {
+            let counts = clients.named.values().chain(&clients.others).map(|row| row.messages.load(Ordering::Relaxed));
+            all.entry(exchange.as_ref().to_owned()).or_default().published = counts.sum();
+        }
+        for (exchange, count) in &rows.unroutable {
+            all.entry(exchange.clone()).or_default().unroutable = *count;
+        }
+        all
+    }
+
     /// Returns the number of per-client rows and its limit.
     pub fn usage(&self) -> (usize, usize) {
         (self.rows.lock().named, self.max_client_rows)
@@ -216,7 +269,7 @@ impl Traffic {
         let mut rows = self.rows.lock();
         let is_retained = |category, channel: &str, clients: &Clients| {
             let mut all = clients.named.values().chain(&clients.others);
-            all.any(|row| Arc::strong_count(row) > 1) || channel == OTHERS || exists(category, channel)
+            all.any(|row| Arc::strong_count(row) > 1) || [OTHERS, TEMPORARY].contains(&channel) || exists(category, channel)
         };
         if rows.named >= self.max_client_rows.max(1)
             || rows.channels.values().any(|channels| channels.len() >= MAX_CHANNELS)

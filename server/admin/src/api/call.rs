@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use kubemq_gateway::{Caller, Gateway, Role, Session};
 use kubemq_management::Management;
+use kubemq_port_amqp::Amqp;
 use kubemq_port_kafka::Kafka;
 
 use super::Problem;
@@ -50,6 +51,11 @@ impl FromRequestParts<Shared> for Call {
 impl Call {
     pub(super) fn is_admin(&self) -> bool {
         self.session.caller.role == Role::Admin
+    }
+
+    /// Returns the exchanges and declarations of the AMQP port.
+    pub(super) fn amqp(&self) -> Result<Amqp, Problem> {
+        self.shared.handles.exchanges.get().cloned().ok_or_else(|| Problem::unavailable("the node is starting"))
     }
 
     /// Waits briefly for a leader. A change calls this first, so that it fails with "nothing was done" instead of

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use kubemq_api::{Channel, ChannelKind, ChannelOrder, ChannelQuery, ChannelTotals, Page};
+use kubemq_formats::names::is_forward_queue;
 use kubemq_management::inventory::{ChannelFigures, Inventory};
 
 use super::extract::{Json, Query};
@@ -25,7 +26,7 @@ pub(super) fn routes() -> Routes {
     }
 }
 
-/// Lists the channels that the caller may see.
+/// Lists the channels that the caller may see. A queue `NAME..forward` is listed only while it has messages.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/channels",
@@ -42,6 +43,7 @@ async fn list_channels(call: Call, Query(query): Query<ChannelQuery>) -> Result<
     let select = |channel: ChannelFigures| {
         let kind = api_kind(channel.kind);
         if query.kind.is_some_and(|wanted| wanted != kind)
+            || channel.waiting == 0 && is_forward_queue(&channel.name)
             || query.dead_letters && channel.dead_letters == 0
             || !search.is_empty() && !channel.name.to_lowercase().contains(&search)
         {

@@ -19,7 +19,7 @@ use kubemq_schema::quantities::format_size;
 use super::channel_list::ChannelsView;
 use super::extract::{ChannelPath, Json, Path, Query, as_of};
 use super::routes::{Routes, routes};
-use super::{Call, Problem};
+use super::{Call, Problem, exchanges};
 use crate::describe::broker_kind;
 use crate::time;
 
@@ -57,6 +57,8 @@ async fn get_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<C
     let figures = view.inventory.channel(kind, name).await.ok_or_else(unknown)?;
     let oldest_at = view.oldest_at(&figures).await;
     let topic = Some(call.gateway.state().topic_of(name)).filter(|topic| kind == Kind::EventsStore && *topic != name);
+    let (declaration, exchange_bindings) =
+ if kind == Kind::Queue { exchanges::of_queue(&call, name)? } else { Default::default() };
 
     Ok(Json(ChannelDetails {
         channel: view.describe(&figures, oldest_at),
@@ -66,6 +68,8 @@ async fn get_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<C
         last_sequence: figures.last_sequence,
         compacted_by: (kind == Kind::EventsStore).then(|| call.gateway.topic_settings().compacted_by(name)).flatten(),
         settings: settings(&call, kind, name),
+        declaration,
+        exchange_bindings,
         clients,
         history: call.shared.history.of_channel(kind, name),
         can_read: call.session.may(kind, name, Action::Read),

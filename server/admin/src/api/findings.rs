@@ -7,6 +7,7 @@ use std::time::Duration;
 use kubemq_api::{BindingStatus, ChannelKind, Cluster, Finding, FindingCode, Severity};
 use kubemq_broker::Kind;
 use kubemq_connectors::engine::{DROPPED_EVENT, HELD_MESSAGE};
+use kubemq_formats::names::is_forward_queue;
 use kubemq_management::definitions::reload_errors;
 use kubemq_management::inventory::{ChannelFigures, Oldest, Reports};
 use kubemq_management::schedules::ScheduleState;
@@ -393,6 +394,8 @@ pub(super) struct Suspects {
     paused: Vec<ChannelFigures>,
     dead_letters: Vec<ChannelFigures>,
     unattended: Vec<(Oldest, Unattended)>,
+    /// The queues whose messages wait to be forwarded to a dead-letter exchange.
+    forwarding: Vec<(Oldest, Unattended)>,
     /// How many others are left out.
     pub(super) omitted: BTreeMap<FindingCode, u64>,
 }
@@ -414,6 +417,10 @@ impl Suspects {
     pub(super) fn consider(&mut self, channel: ChannelFigures) {
         let (code, longest) = match channel.kind {
             Kind::Queue if channel.is_paused => (FindingCode::QueuePaused, &mut self.paused),
+            Kind::Queue if is_forward_queue(&channel.name) => {
+                let queue = Unattended { name: channel.name, waiting: channel.waiting };
+                return self.forwarding.extend(channel.oldest.map(|oldest| (oldest, queue)));
+            }
             Kind::Queue if channel.dead_letters > 0 => (FindingCode::DeadLetters, &mut self.dead_letters),
             Kind::Queue if lacks_consumers(&channel) => {
                 let queue = Unattended { name: channel.name, waiting: channel.waiting };
@@ -463,6 +470,12 @@ impl Suspects {
         }
         if old.len() > MAX_SUBJECTS {
             self.omitted.insert(FindingCode::NoConsumers, (old.len() - MAX_SUBJECTS) as u64);
+        }
+
+        for Unattended { name, waiting } in view.inventory.stored_before(limit, std::mem::take(&mut self.forwarding)).await {
+            let summary = format!("Queue {name} could not forward {} for a minute.", counted(waiting, "dead letter"));
+            let advice = "Check for a full disk, index or quota, and for a hold. Forwarding resumes by itself.";
+            findings.push(about(&name, FindingCode::ForwardingStuck, summary, advice));
         }
         findings
     }

@@ -26,6 +26,7 @@ pub(crate) mod definition_sets;
 mod definitions;
 mod delayed;
 mod documents;
+mod exchanges;
 mod extract;
 mod findings;
 mod groups;
@@ -51,6 +52,7 @@ mod tail;
 mod tests;
 mod throttling;
 mod topics;
+mod topology;
 mod transactions;
 mod transfer;
 pub(crate) mod uploads;
@@ -93,6 +95,7 @@ fn described_routes() -> Routes {
         .merge(definition_sets::routes())
         .merge(delayed::routes())
         .merge(documents::routes())
+        .merge(exchanges::routes())
         .merge(groups::routes())
         .merge(import_file::routes())
         .merge(jobs::routes())
@@ -108,6 +111,7 @@ fn described_routes() -> Routes {
         .merge(subscribers::routes())
         .merge(tail::routes())
         .merge(topics::routes())
+        .merge(topology::routes())
         .merge(transactions::routes())
         .merge(transfer::routes())
         .merge(user_groups::routes())

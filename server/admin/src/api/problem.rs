@@ -7,6 +7,7 @@ use kubemq_broker::OperationError;
 use kubemq_formats::document::UnreadableDocument;
 use kubemq_gateway::Error;
 use kubemq_management::ManagementError;
+use kubemq_port_amqp::{Code, Exception};
 use kubemq_replica::Unavailable;
 use kubemq_replica::catalog::CatalogError;
 
@@ -146,6 +147,20 @@ impl From<CatalogError> for Problem {
             }
             CatalogError::Rejected(_) => Self::conflict(error.to_string()),
         }
+    }
+}
+
+impl From<Exception> for Problem {
+    fn from(error: Exception) -> Self {
+        let status = match error.code {
+            Code::AccessRefused => StatusCode::FORBIDDEN,
+            Code::NotFound => StatusCode::NOT_FOUND,
+            Code::ConnectionForced => StatusCode::SERVICE_UNAVAILABLE,
+            Code::InternalError => StatusCode::INTERNAL_SERVER_ERROR,
+            _ => StatusCode::CONFLICT,
+        };
+
+        Self::new(status, error.reason)
     }
 }
 

@@ -144,9 +144,9 @@ async fn with_tokens_every_route_needs_what_it_says() {
         algorithm: Some(algorithm),
         rules: TokenRules::default(),
     };
-    let policy = r#"[{"ClientID": "reader|both", "Channel": ".*", "Queues": true, "EventsStore": true, "Read": true},
-                     {"ClientID": "sender", "Channel": ".*", "Queues": true, "EventsStore": true, "Send": true},
-                     {"ClientID": "writer|both", "Channel": ".*", "Queues": true, "EventsStore": true, "Write": true}]"#;
+    let policy = r#"[{"ClientID": "reader|both", "Channel": ".*", "Queues": true, "EventsStore": true, "Exchanges": true, "Read": true},
+                     {"ClientID": "sender", "Channel": ".*", "Queues": true, "EventsStore": true, "Exchanges": true, "Send": true},
+                     {"ClientID": "writer|both", "Channel": ".*", "Queues": true, "EventsStore": true, "Exchanges": true, "Write": true}]"#;
     let policy =
         PolicyOptions { source: Source::Text(policy.to_owned()), matching: Matching::Whole, reload_interval: None };
     let admins = vec!["root".to_owned()];

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kubemq_api::{Finding, FindingCode, Severity};
 use kubemq_broker::{Channel, Kind, State};
+use kubemq_formats::names::is_forward_queue;
 use kubemq_gateway::Session;
 use kubemq_gateway::inspect::lag::{Lag, topic_lags};
 use kubemq_management::inventory::{ChannelFigures, Reports};
@@ -55,7 +56,7 @@ pub(super) struct Candidates {
 
 impl Candidates {
     pub(super) fn consider(&mut self, channel: &ChannelFigures) {
-        let may_be_stuck = channel.held() > channel.activity.extended;
+        let may_be_stuck = channel.held() > channel.activity.extended && !is_forward_queue(&channel.name);
         if channel.kind == Kind::Queue && may_be_stuck && self.holding.len() < MAX_WATCHED {
             self.holding.push((Arc::clone(&channel.name), channel.totals.settled + channel.totals.redelivered));
         }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use kubemq_broker::{Channel, ChannelId, Kind, Lookup, State};
+use kubemq_formats::names::is_server_named_queue;
 use kubemq_gateway::Gateway;
 use kubemq_telemetry::OTHER_LABEL;
 use kubemq_telemetry::limits::MAX_LABELED_CHANNELS;
@@ -51,7 +52,7 @@ impl Backlog {
 
 /// Returns the backlogs of the queues that have their own label, and the oldest one among the others.
 fn find_backlogs(state: &State) -> Vec<Backlog> {
-    let mut queues = state.channels(Kind::Queue);
+    let mut queues = state.channels(Kind::Queue).filter(|queue| !is_server_named_queue(queue.name()));
     let mut backlogs: Vec<Backlog> = queues.by_ref().take(MAX_LABELED_CHANNELS).filter_map(Backlog::of).collect();
 
     let oldest = queues.min_by_key(|queue| match queue.next_range(1) {

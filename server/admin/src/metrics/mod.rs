@@ -11,6 +11,7 @@ mod bucket;
 mod buffers;
 mod channels;
 pub(crate) mod conditions;
+mod exchanges;
 mod families;
 mod health;
 mod node;
@@ -157,6 +158,7 @@ impl Metrics {
                 families.extend(health::families(&sources.gateway));
                 families.push(packing::lag_family(&sources.gateway.inspector().pack_backlogs()));
                 families.extend(sources.transactions());
+                families.extend(exchanges::unroutable_family(sources.gateway.traffic(), &self.host));
                 families.extend(sources.histograms());
                 families.extend(schedules::families(&sources.schedules));
                 families.extend(quotas::families(&sources.gateway, viewer));

@@ -33,6 +33,7 @@ use super::browse::Browse;
 use super::causes::Causes;
 use super::client::{Connection, await_response, check_error};
 use super::duplicates::await_sent;
+use super::exchanges::Declaration;
 use super::export::Export;
 use super::import::Import;
 use super::output::{self, CommandOutcome, Failure};
@@ -79,6 +80,7 @@ enum QueuesCommand {
     Remove(Remove),
     Deliver(Deliver),
     Keys(Keys),
+    Declaration(Declaration),
     Pause(Pause),
     Resume(Resume),
 }
@@ -194,6 +196,7 @@ impl Queues {
             QueuesCommand::Move(it) => management::run(connection, async |broker| it.run(broker).await),
             QueuesCommand::Deliver(it) => management::run(connection, async |broker| it.run(broker).await),
             QueuesCommand::Keys(it) => management::run(connection, async |broker| it.run(broker).await),
+            QueuesCommand::Declaration(it) => management::run(connection, async |broker| it.run(broker).await),
             QueuesCommand::Pause(it) => management::run(connection, async |broker| it.run(broker).await),
             QueuesCommand::Resume(it) => management::run(connection, async |broker| it.run(broker).await),
             QueuesCommand::Remove(it) => management::run(connection, async |broker| it.run(broker).await),

@@ -65,6 +65,7 @@ impl Inspector {
             overdue: if with_clients { Vec::new() } else { self.overdue_messages(self.runtime.clock.now()) },
             pack_jobs: if with_clients { Vec::new() } else { self.overdue_pack_jobs() },
             spared_events: if with_clients { Vec::new() } else { self.status.spared_events().lock().clone() },
+            exchanges: if with_clients { BTreeMap::new() } else { self.pubsub.traffic().exchanges() },
             clients: if with_clients { self.client_reports() } else { Vec::new() },
         }
     }

@@ -11,7 +11,7 @@ use kubemq_broker::Operation;
 use kubemq_replica::Submitted;
 use kubemq_runtime::OnFailure;
 use kubemq_status::LogLimiter;
-use kubemq_status::traffic::{MAX_CHANNELS, OTHERS};
+use kubemq_status::traffic::{MAX_CHANNELS, OTHERS, queue_label};
 use parking_lot::Mutex;
 
 use super::Settlements;
@@ -36,6 +36,7 @@ pub(super) struct TimeoutStats {
 
 impl TimeoutStats {
     fn update(&self, queue: &str, change: impl FnOnce(&mut TimeoutCounts)) {
+        let queue = queue_label(queue);
         let mut all = self.by_queue.lock();
         let label = if all.len() < MAX_CHANNELS || all.contains_key(queue) { queue } else { OTHERS };
         change(all.entry(label.to_owned()).or_default());

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kubemq_broker::{Channel, ChannelId, Kind, Lookup, Name, Reference, SubscriberKey, Totals};
+use kubemq_formats::names::is_forward_queue;
 use kubemq_gateway::inspect::{Backlog, BacklogCounts, lag};
 use kubemq_gateway::{AsOf, Error, Gateway, Session};
 use kubemq_replica::dispatch::View;
@@ -62,7 +63,7 @@ pub struct ChannelFigures {
     pub oldest: Option<Oldest>,
     /// The sequence of the last stored message.
     pub last_sequence: Option<u64>,
-    /// How many of the stored messages are dead letters.
+    /// How many of the stored messages are dead letters. Those on their way to an exchange do not count.
     pub dead_letters: u64,
     /// The stored channel that these figures describe.
     pub as_of: Option<AsOf>,
@@ -335,7 +336,7 @@ impl ChannelFigures {
             totals: *channel.totals(),
             oldest,
             last_sequence: last,
-            dead_letters: if channel.kind() == Kind::Queue { channel.dead_letters() } else { 0 },
+            dead_letters: if channel.kind() == Kind::Queue && !is_forward_queue(channel.name()) { channel.dead_letters() } else { 0 },
             as_of: Some(AsOf::now(view.state(), channel)),
             ..Self::unstored(channel.kind(), Arc::clone(channel.name()))
         }

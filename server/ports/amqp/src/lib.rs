@@ -10,6 +10,7 @@
 //! | Layer | Job |
 //! |---|---|
 //! | `port`, [`limits`] | The port as start-up sees it; the fixed limits of all layers, for the manual |
+//! | `http_publish` | RabbitMQ's route for publishing over HTTP |
 //! | `connection`, `upkeep` | The handshake, the reader and the close; what the leader does for all nodes |
 //! | `channel` | The methods of a channel, its consumers and its deliveries |
 //! | `shared` | What the parts of a connection share: its output, its publisher and its backlog |
@@ -27,6 +28,7 @@ mod channel;
 mod connection;
 mod documents;
 mod exception;
+mod http_publish;
 mod names;
 mod port;
 pub mod protocol;
@@ -40,11 +42,11 @@ mod upkeep;
 pub use self::connection::{ConnectionSettings, Server, Transport};
 pub use self::documents::{ExchangeDeclaration, ExchangeKind, QueueDeclaration};
 pub use self::exception::{Code, Exception};
-pub use self::names::{ROOT_HOST, VirtualHost};
+pub use self::names::{DEFAULT_EXCHANGE, ROOT_HOST, VirtualHost};
 pub use self::port::{AmqpPort, AmqpSettings};
 pub use self::publishing::Publication;
-pub use self::service::{Amqp, Unroutable};
-pub use self::topology::{BindingDeclaration, BindingInfo, Client, ExchangeInfo};
+pub use self::service::Amqp;
+pub use self::topology::{BindingDeclaration, BindingInfo, Client, ExchangeInfo, Planned};
 
 /// The fixed limits of the port.
 pub mod limits {

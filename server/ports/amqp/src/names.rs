@@ -20,6 +20,8 @@ use crate::exception::{Code, Exception, shown};
 
 /// The virtual host that adds nothing to names.
 pub const ROOT_HOST: &str = "/";
+/// The name of the default exchange wherever an empty one cannot be written, as in RabbitMQ's HTTP API.
+pub const DEFAULT_EXCHANGE: &[u8] = b"amq.default";
 /// The start of the names that only the broker creates.
 pub(crate) const RESERVED_PREFIX: &[u8] = b"amq.";
 /// The start of the name of a server-named queue.

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kubemq_access::limits::DRAIN_TIMEOUT;
-use kubemq_access::port::{Listener, Port, Priority};
+use kubemq_access::port::{JsonRoute, Listener, Port, Priority};
 use kubemq_access::{Admission, Audience, Connections, PortKind};
 use kubemq_listener::accept::{Peer, accept_while_in_service};
 use kubemq_listener::tls::Protocol;
@@ -18,7 +18,7 @@ use tokio::net::TcpListener;
 
 use crate::connection::{ConnectionSettings, HANDSHAKE_TIMEOUT, Server};
 use crate::service::Amqp;
-use crate::upkeep;
+use crate::{http_publish, upkeep};
 
 const KIND: PortKind =
     PortKind { connection_task: "amqp-connection", alpn: Protocol::Unnamed, audience: Audience::Clients };
@@ -68,6 +68,22 @@ impl AmqpPort {
     #[must_use]
     pub fn amqp(&self) -> Option<Amqp> {
         self.0.amqp.lock().clone()
+    }
+
+    /// Returns the route that publishes over HTTP, unless the port is switched off.
+    #[must_use]
+    pub fn publish_route(&self) -> Option<JsonRoute> {
+        let settings = Arc::new(self.0.settings.as_ref()?.connections.clone());
+        let port = self.clone();
+
+        Some(JsonRoute {
+            path: http_publish::PATH,
+            handle: Arc::new(move |call| {
+                let amqp = port.amqp();
+                let settings = Arc::clone(&settings);
+                Box::pin(async move { http_publish::respond(amqp, &settings, call).await })
+            }),
+        })
     }
 
     /// Serves clients until the node shuts down and their connections have ended.

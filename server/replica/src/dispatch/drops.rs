@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use kubemq_broker::DropReason;
-use kubemq_status::traffic::{MAX_CHANNELS, OTHERS};
+use kubemq_status::traffic::{MAX_CHANNELS, OTHERS, queue_label};
 
 /// The maximum number of queues that one log line names.
 const MAX_NAMED_QUEUES: usize = 10;
@@ -40,8 +40,13 @@ impl Drops {
             return;
         }
 
-        let has_name = self.queues.len() < MAX_CHANNELS || self.queues.contains_key(queue);
-        let name = if has_name { Arc::clone(queue) } else { OTHERS.into() };
+        let label = queue_label(queue);
+        let has_name = self.queues.len() < MAX_CHANNELS || self.queues.contains_key(label);
+        let name = match label {
+            _ if !has_name => OTHERS.into(),
+            _ if label == &**queue => Arc::clone(queue),
+            shared => shared.into(),
+        };
         self.queues.entry(name).or_default()[reason_index(reason)].messages += messages;
     }
 

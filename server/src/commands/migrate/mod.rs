@@ -1,4 +1,4 @@
-//! `kubemq migrate kafka`: moves topics and consumer groups here with their offsets.
+//! `kubemq migrate kafka`: moves topics and consumer groups here with their offsets. [`rabbitmq`] is the other system.
 //!
 //! The command keeps no state. A migration is its mirrors and the bindings that fill them, and each step compares
 //! those with the source, so any step can be interrupted and repeated.
@@ -7,6 +7,7 @@ mod cutover;
 mod migration;
 mod offsets;
 mod progress;
+mod rabbitmq;
 mod selection;
 mod source;
 mod start;
@@ -25,9 +26,13 @@ use self::source::SourceFlags;
 
 const MAX_WAIT: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// Move topics and consumer groups here from another broker
+/// Move here from Kafka or RabbitMQ
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = "Examples:
+  kubemq migrate kafka plan --from kafka:9092
+  kubemq migrate rabbitmq definitions.json --dry-run
+
+Exit codes: 0 success, 1 unsupported, stuck or not ready, 2 usage error.")]
 pub(super) struct Migrate {
     #[command(subcommand)]
     system: System,
@@ -51,6 +56,7 @@ enum System {
     /// Copy topics with their offsets from Kafka, or from another cluster's Kafka port
     #[command(after_help = EXAMPLES)]
     Kafka(Box<Kafka>),
+    Rabbitmq(rabbitmq::RabbitMq),
 }
 
 #[derive(Debug, clap::Args)]
@@ -118,7 +124,10 @@ enum Step {
 impl Migrate {
     /// Runs the command and returns the exit code of the process.
     pub(super) fn run(self) -> ExitCode {
-        let System::Kafka(kafka) = self.system;
+        let kafka = match self.system {
+System::Kafka(kafka) => kafka,
+System::Rabbitmq(import) => return import.run(self.connection),
+};
 
         if kafka.scope.source.is_given()
             && let Err(failure) = source::require_driver()

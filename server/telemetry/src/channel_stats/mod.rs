@@ -9,14 +9,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_broker::{DropReason, Kind, Totals};
+use kubemq_broker::{Channel, DropReason, Kind, Totals};
 use kubemq_gateway::Gateway;
 use kubemq_gateway::inspect::Backlog;
 use kubemq_gateway::inspect::lag::{Lag, lags, partition_lags};
 use kubemq_gateway::pubsub::Pattern;
 use kubemq_replica::dispatch::View;
 use kubemq_status::Sizes;
-use kubemq_status::traffic::{TrafficCounts, TrafficKind};
+use kubemq_status::traffic::{TEMPORARY, TrafficCounts, TrafficKind, queue_label};
 
 pub use self::sums::Sums;
 
@@ -163,6 +163,17 @@ impl StateStats {
     }
 }
 
+/// Returns the channels of one kind with their labels. Server-named queues share one, and take none from other queues.
+fn labeled_channels<'a>(view: &'a View<'_>, kind: Kind) -> impl Iterator<Item = (&'a str, &'a Channel)> {
+    let mut named = 0;
+
+    view.state().channels(kind).map(move |channel| {
+        let label: &str = if kind == Kind::Queue { queue_label(channel.name()) } else { channel.name() };
+        named += usize::from(label != TEMPORARY);
+        (if named <= MAX_LABELED_CHANNELS || label == TEMPORARY { label } else { OTHER_LABEL }, channel)
+    })
+}
+
 fn read_channels(
     view: &View<'_>,
     kind: Kind,
@@ -171,9 +182,14 @@ fn read_channels(
     all_lags: &mut SubscriberLags,
 ) -> BTreeMap<String, ChannelStats> {
     let others: Arc<str> = OTHER_LABEL.into();
-    sums.update(view.state().channels(kind).enumerate().map(|(n, channel)| {
+    let temporary: Arc<str> = TEMPORARY.into();
+    sums.update(labeled_channels(view, kind).map(|(label, channel)| {
         let Totals { expired, dead_lettered, redelivered, .. } = *channel.totals();
-        let label = if n < MAX_LABELED_CHANNELS { channel.name() } else { &others };
+        let label = match label {
+OTHER_LABEL => &others,
+TEMPORARY => &temporary,
+_ => channel.name(),
+};
         (
             Arc::clone(channel.name()),
             Arc::clone(label),
@@ -181,8 +197,7 @@ fn read_channels(
         )
     }));
     let mut all = BTreeMap::<String, ChannelStats>::new();
-    for (n, channel) in view.state().channels(kind).enumerate() {
-        let name = if n < MAX_LABELED_CHANNELS { &**channel.name() } else { OTHER_LABEL };
+    for (name, channel) in labeled_channels(view, kind) {
         // Look up first, to avoid allocating the name when the entry already exists.
         let stats = match all.get_mut(name) {
             Some(stats) => stats,
@@ -208,7 +223,7 @@ fn read_channels(
             for partition in view.state().kafka().partitions(channel).filter(|it| it.channel().is_partition()) {
                 let partition_name: &str = partition.channel().name();
                 stats.subscribers += view.subscriber_count(partition_name) as u64;
-                let label = if n < MAX_LABELED_CHANNELS { partition_name } else { OTHER_LABEL };
+                let label = if name == OTHER_LABEL { OTHER_LABEL } else { partition_name };
                 add_lags(all_lags, label, partition_lags(&partition));
             }
         }

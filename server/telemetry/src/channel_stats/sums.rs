@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kubemq_status::traffic::TEMPORARY;
+
 use super::{MAX_LABELED_CHANNELS, OTHER_LABEL};
 
 /// `N` counters for the channels of one kind.
@@ -39,7 +41,7 @@ impl<const N: usize> Sums<N> {
         }
         if self.by_label.len() > 2 * MAX_LABELED_CHANNELS {
             let last = &self.last;
-            self.by_label.retain(|name, _| **name == *OTHER_LABEL || last.contains_key(name));
+            self.by_label.retain(|name, _| [OTHER_LABEL, TEMPORARY].contains(&&**name) || last.contains_key(name));
         }
     }
 

@@ -7,6 +7,7 @@ use kubemq_proto::amqp::{Table, Value};
 use super::arguments::unsupported;
 use super::{DECLARATION, Unreadable, put_field, take_field, take_flag, take_table};
 use crate::exception::{Code, Exception, shown};
+use crate::names::DEFAULT_EXCHANGE;
 
 const DELAYED: &str = "x-delayed-message";
 const DELAYED_TYPE: &str = "x-delayed-type";
@@ -83,6 +84,12 @@ pub(crate) struct ExchangeSummary {
 }
 
 impl ExchangeDeclaration {
+    /// Describes an exchange that every virtual host has. The default one is named [`DEFAULT_EXCHANGE`] here.
+    #[must_use]
+    pub fn built_in(name: &[u8]) -> Option<Self> {
+        Self::predeclared(if name == DEFAULT_EXCHANGE { b"amq.direct" } else { name })
+    }
+
     pub(crate) fn predeclared(name: &[u8]) -> Option<Self> {
         let (_, kind) = PREDECLARED.into_iter().find(|(known, _)| *known == name)?;
 

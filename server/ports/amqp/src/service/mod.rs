@@ -21,7 +21,7 @@ use self::claims::Release;
 pub(crate) use self::claims::{Claim, Claimed};
 use self::owners::Registration;
 pub(crate) use self::removal::Removal;
-pub use self::unroutable::Unroutable;
+use self::unroutable::Unroutable;
 use crate::exception::Exception;
 
 /// The port's services on one node. Clones share them.
@@ -47,7 +47,7 @@ impl Amqp {
             links: node.replica().links().clone(),
             registration: Registration::default(),
             releases,
-            unroutable: Unroutable::default(),
+            unroutable: Unroutable::new(node.gateway().traffic().clone()),
             numbers: AtomicU64::new(0),
         }));
 
@@ -68,9 +68,7 @@ impl Amqp {
         &self.0.gateway
     }
 
-    /// Returns the counts of the messages that this node could not route.
-    #[must_use]
-    pub fn unroutable(&self) -> &Unroutable {
+    pub(crate) fn unroutable(&self) -> &Unroutable {
         &self.0.unroutable
     }
 

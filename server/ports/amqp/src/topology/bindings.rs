@@ -7,7 +7,7 @@ use kubemq_proto::amqp::Table;
 
 use super::exchanges::not_default;
 use super::{Client, check_size};
-use crate::documents::{Address, Binding, ExchangeKind};
+use crate::documents::{Address, Binding, ExchangeKind, ExchangeSummary};
 use crate::exception::{Code, Exception};
 use crate::service::Removal;
 
@@ -42,7 +42,7 @@ impl BindingDeclaration {
         binding.names(source).map(drop)
     }
 
-    fn between(&self, source: ChannelId, destination: ChannelId) -> Binding {
+    pub(super) fn between(&self, source: ChannelId, destination: ChannelId) -> Binding {
         Binding { source, destination, key: self.key.clone(), arguments: self.arguments.clone() }
     }
 }
@@ -115,11 +115,16 @@ impl Client {
         let binding = declaration.between(source_id, destination_id);
         let names = binding.names(summary.kind)?;
 
-        let exists = self.amqp.read(|state| {
-            let source = state.channel_by_id(source_id);
-            source.zip(names.first()).is_some_and(|(source, name)| source.documents().get(name).is_some())
-        });
+        let exists = self.has_binding(source_id, &names);
         Ok(Resolved { binding, source: self.exchange_address(&declaration.source)?, destination, names, exists })
+    }
+
+    /// Returns whether an exchange has the binding whose documents have these names.
+    pub(super) fn has_binding(&self, source: ChannelId, names: &[Bytes]) -> bool {
+        self.amqp.read(|state| {
+            let source = state.channel_by_id(source);
+            source.zip(names.first()).is_some_and(|(source, name)| source.documents().get(name).is_some())
+        })
     }
 
     async fn find_destination(&self, declaration: &BindingDeclaration) -> Result<(ChannelId, Address), Exception> {
@@ -131,16 +136,22 @@ impl Client {
 
         self.require(Kind::Exchange, not_default(name)?, Action::Write)?;
         let (id, summary) = self.stored_exchange(name).await?;
+        self.check_destination(name, &summary)?;
+        Ok((id, self.exchange_address(name)?))
+    }
+
+    /// Checks that an exchange can be the destination of a binding.
+    pub(super) fn check_destination(&self, name: &[u8], summary: &ExchangeSummary) -> Result<(), Exception> {
         if summary.is_delayed {
             let subject = self.host.describe(Kind::Exchange, name);
             let remedy = "it delays messages, so it cannot be the destination of a binding; publish to it directly";
             return Err(Code::PreconditionFailed.because(format_args!("invalid destination {subject}: {remedy}")));
         }
-        Ok((id, self.exchange_address(name)?))
+        Ok(())
     }
 
     /// Finds an exchange. It stores a predeclared one, which needs an id for its bindings.
-    async fn stored_exchange(&self, name: &[u8]) -> Result<(ChannelId, crate::documents::ExchangeSummary), Exception> {
+    async fn stored_exchange(&self, name: &[u8]) -> Result<(ChannelId, ExchangeSummary), Exception> {
         loop {
             let exchange = self.existing_exchange(name).await?;
             match exchange.id {

@@ -65,6 +65,20 @@ impl Amqp {
     }
 }
 
+impl Amqp {
+    /// Returns the number of bindings from an exchange. One whose destination was just deleted may still count.
+    #[must_use]
+    pub fn binding_count(&self, exchange: &str) -> usize {
+        let documents: Vec<Bytes> = self.read(|state| {
+            let stored = state.channel(Kind::Exchange, exchange).into_iter();
+            stored.flat_map(|it| it.documents().list(BINDINGS)).map(|(_, document)| document.clone()).collect()
+        });
+
+        // A binding with `x-match: any` has several equal documents.
+        documents.iter().map(Bytes::as_ref).collect::<BTreeSet<&[u8]>>().len()
+    }
+}
+
 fn bindings(
     state: &State,
     channel: Option<&Channel>,

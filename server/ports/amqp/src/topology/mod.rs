@@ -7,6 +7,7 @@ mod bindings;
 mod consumers;
 mod exchanges;
 mod listing;
+mod planning;
 mod queues;
 
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use kubemq_proto::amqp::Table;
 pub use self::bindings::BindingDeclaration;
 pub(crate) use self::consumers::RecordedConsumer;
 pub use self::listing::{BindingInfo, ExchangeInfo};
+pub use self::planning::Planned;
 pub(crate) use self::queues::Queue;
 use crate::documents::{Address, Holder, first_difference};
 use crate::exception::{Code, Exception, shown};

@@ -33,7 +33,7 @@ impl Endpoints {
     /// Returns the endpoints of a node whose gRPC port has the default options.
     #[cfg(test)]
     pub(super) fn for_tests(admission: Arc<kubemq_access::Admission>, options: super::RestOptions) -> Self {
-        Self::new(Arc::new(super::Interface::new(admission, options, &crate::grpc::GrpcPort::for_tests())))
+        Self::new(Arc::new(super::Interface::new(admission, options, &crate::grpc::GrpcPort::for_tests(), Vec::new())))
     }
 
     /// Runs a call and returns its response.

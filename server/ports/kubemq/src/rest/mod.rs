@@ -13,6 +13,7 @@ mod connection;
 mod dispatch;
 mod envelope;
 mod events;
+mod extra;
 mod flushes;
 mod fragments;
 mod idempotency;
@@ -36,6 +37,7 @@ use axum::http::header::HeaderName;
 use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode, Version};
 use axum::middleware::from_fn_with_state;
 use axum::routing::{MethodRouter, get, post};
+use kubemq_access::port::JsonRoute;
 use kubemq_access::{Admission, InProgress};
 use tower_http::catch_panic::CatchPanicLayer;
 use tower_http::compression::CompressionLayer;
@@ -75,12 +77,13 @@ pub(crate) struct Interface {
     web_sockets: InProgress,
     /// The API method for each path.
     methods: BTreeMap<&'static str, &'static str>,
+    extra_routes: Vec<JsonRoute>,
     /// The response headers that identify the node.
     server_headers: Vec<(HeaderName, HeaderValue)>,
 }
 
 impl Interface {
-    fn new(admission: Arc<Admission>, options: RestOptions, grpc: &GrpcPort) -> Self {
+    fn new(admission: Arc<Admission>, options: RestOptions, grpc: &GrpcPort, extra_routes: Vec<JsonRoute>) -> Self {
         let methods = endpoints().into_iter().map(|(path, method, _)| (path, method)).collect();
 
         Self {
@@ -90,6 +93,7 @@ impl Interface {
             durations: grpc.durations().clone(),
             web_sockets: InProgress::default(),
             methods,
+            extra_routes,
             server_headers: server_headers(grpc.server_info()),
         }
     }
@@ -131,9 +135,10 @@ fn router(rest: Rest) -> Router {
         cors,
         CompressionLayer::new().compress_when(DefaultPredicate::new().and(may_be_compressed)),
     );
-    let endpoints = endpoints().into_iter();
-    endpoints
-        .fold(Router::new(), |router, (path, _, handler)| router.route(path, handler))
+    let own = endpoints().into_iter().map(|(path, _, handler)| (path, handler));
+    let extra: Vec<_> = rest.extra_routes.iter().map(|route| (route.path, extra::handler(route.clone()))).collect();
+    own.chain(extra)
+        .fold(Router::new(), |router, (path, handler)| router.route(path, handler))
         .fallback(envelope::unknown_path)
         .method_not_allowed_fallback(envelope::unknown_method)
         .with_state::<()>(rest)

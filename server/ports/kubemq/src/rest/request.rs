@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use axum::body::Bytes;
 use axum::extract::{FromRequest, Request};
 use axum::http::header;
 use kubemq_access::limits::MAX_CONTROL_REQUEST_BYTES;
@@ -35,27 +36,35 @@ impl<T: DeserializeOwned + Default> FromRequest<Rest> for JsonToStore<T> {
     type Rejection = RestError;
 
     async fn from_request(request: Request, rest: &Rest) -> Result<Self, RestError> {
-        let is_json = may_be_json(&request);
         let has_payload = rest.methods.get(request.uri().path()).copied().and_then(RepeatedFields::of).is_some();
         let max_bytes = rest.options.body_limit.min(if has_payload { usize::MAX } else { MAX_CONTROL_REQUEST_BYTES });
-        let limits = BodyLimits { max_bytes, timeout: rest.options.read_timeout };
-        let mut memory = rest.admission.ingest.reservation();
-        let bytes = body::read(request.into_body(), limits, &mut memory, &rest.admission.runtime.clock).await;
-        let bytes = bytes.map_err(|error| match error {
-            BodyError::TooLarge(_) => RestError::TooLarge,
-            BodyError::TimedOut => RestError::TimedOut,
-            BodyError::Broken(error) => RestError::Other(format!("code=400, message={error}")),
-        })?;
-        if bytes.is_empty() {
-            return Ok(Self(T::default(), memory));
-        }
-        if !is_json {
-            return Err(RestError::Other("code=415, message=Unsupported Media Type".to_owned()));
-        }
-        let elements = json_memory(&bytes).map_err(RestError::TooManyElements)?;
-        memory.add(elements).await;
-        Ok(Self(parse(&bytes)?, memory.take()))
+
+        let (bytes, memory) = read_json(request, rest, max_bytes).await?;
+        Ok(Self(if bytes.is_empty() { T::default() } else { parse(&bytes)? }, memory))
     }
+}
+
+/// Reads a body that is empty or may be JSON, and reserves the memory for parsing it.
+pub(super) async fn read_json(request: Request, rest: &Rest, max_bytes: usize) -> Result<(Bytes, Reservation), RestError> {
+    let is_json = may_be_json(&request);
+    let limits = BodyLimits { max_bytes, timeout: rest.options.read_timeout };
+    let mut memory = rest.admission.ingest.reservation();
+    let bytes = body::read(request.into_body(), limits, &mut memory, &rest.admission.runtime.clock).await;
+    let bytes = bytes.map_err(|error| match error {
+        BodyError::TooLarge(_) => RestError::TooLarge,
+        BodyError::TimedOut => RestError::TimedOut,
+        BodyError::Broken(error) => RestError::Other(format!("code=400, message={error}")),
+    })?;
+    if bytes.is_empty() {
+        return Ok((bytes, memory));
+    }
+    if !is_json {
+        return Err(RestError::Other("code=415, message=Unsupported Media Type".to_owned()));
+    }
+
+    let elements = json_memory(&bytes).map_err(RestError::TooManyElements)?;
+    memory.add(elements).await;
+    Ok((bytes, memory.take()))
 }
 
 /// Returns whether the content type allows JSON. `curl` declares a form by default, so that is accepted too.

@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 
 use axum::body::Body;
 use futures_util::future::BoxFuture;
-use kubemq_access::port::{Listener, Port, Priority};
+use kubemq_access::port::{JsonRoute, Listener, Port, Priority};
 use kubemq_access::{Audience, PortKind};
 use kubemq_gateway::sockets::OpenSocket;
 use kubemq_listener::http::{self, CLOSE_TIMEOUT, Handler, Open, Server, Service};
@@ -31,6 +31,8 @@ pub struct RestPort {
     pub options: RestOptions,
     /// The gRPC port of the node. Both report the same to a ping, and share their latencies.
     pub grpc: GrpcPort,
+    /// The routes of other protocols.
+    pub extra_routes: Vec<JsonRoute>,
 }
 
 impl RestPort {
@@ -41,7 +43,7 @@ impl RestPort {
 impl Port for RestPort {
     fn listeners(&self) -> Vec<Listener> {
         let Some(address) = self.address else { return Vec::new() };
-        let Self { options, grpc, .. } = self.clone();
+        let Self { options, grpc, extra_routes, .. } = self.clone();
 
         vec![Listener {
             name: "REST",
@@ -53,7 +55,7 @@ impl Port for RestPort {
             priority: if self.is_optional { Priority::Optional } else { Priority::Low },
             advertised: None,
             serve: Box::new(move |listener, _, admission| {
-                serve(listener, Arc::new(Interface::new(admission, options, &grpc)))
+                serve(listener, Arc::new(Interface::new(admission, options, &grpc, extra_routes)))
             }),
         }]
     }
