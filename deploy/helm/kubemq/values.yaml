@@ -59,6 +59,14 @@ kafka:
   defaultPartitions: 0
   maxMessageBytes: 0
 
+# The port for RabbitMQ's clients, with the Service kubemq-amqp: 5672, and with `tls` also 5671.
+amqp:
+  enabled: false
+  # The virtual hosts besides /.
+  virtualHosts: []
+  # The max size of a message's body. 0 keeps the broker's default, 16 MiB.
+  maxMessageBytes: 0
+
 tls:
   # A Secret with tls.crt and tls.key, such as cert-manager creates. When it is set, every port requires TLS.
   secretName: ""
@@ -152,7 +160,14 @@ recovery:
 
 # The Service type of each interface: ClusterIP, NodePort or LoadBalancer. The last two need authentication: `users`,
 # `tokens`, `tls.clientCertificates` or `config.authentication`.
-expose: {grpc: ClusterIP, rest: ClusterIP, api: ClusterIP, kafka: ClusterIP, kafkaExternal: ClusterIP, bindings: ClusterIP}
+expose:
+  grpc: ClusterIP
+  rest: ClusterIP
+  api: ClusterIP
+  kafka: ClusterIP
+  kafkaExternal: ClusterIP
+  amqp: ClusterIP
+  bindings: ClusterIP
 
 # The interfaces that may be exposed without it, such as [grpc] on a private network, or [bindings] for `http` sources
 # that have their own `auth`. List them too if authentication is set up in `envFromSecrets`, which the chart cannot read.
@@ -202,7 +217,7 @@ affinity: {}
 pod: {}
 
 # If the network plugin enforces policies, only the nodes can reach the peer port. Pods in the release's namespace can
-# reach these ports, the Kafka ports and the bindingPorts. The port of an exposed interface is open to every address.
+# reach these ports, the Kafka and AMQP ports and the bindingPorts. An exposed interface is open to every address.
 networkPolicy:
   enabled: true
   ports: [50000, 9090, 8080]

@@ -137,7 +137,8 @@ impl Declaration {
 
         match declaration {
             Some(it) => {
-                let flags = flags([("durable", it.durable), ("auto-delete", it.auto_delete), ("exclusive", it.exclusive)]);
+                let flags =
+                    flags([("durable", it.durable), ("auto-delete", it.auto_delete), ("exclusive", it.exclusive)]);
                 output::table(&["NAME", "FLAGS"], &[vec![self.channel, flags]])?;
                 print_arguments(&it.arguments, &it.defaults)?;
             }

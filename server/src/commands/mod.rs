@@ -20,8 +20,8 @@ use std::process::ExitCode;
 use clap::Parser as _;
 use kubemq_cli::output::{self, CommandOutcome, Failure};
 use kubemq_cli::{
-    audit, bucket, channels, clients, contexts, events, events_store, exchanges, jobs, ping, queues, quotas, requests, rules,
-    schedules, subscribers, teams, top, transactions, users,
+    audit, bucket, channels, clients, contexts, events, events_store, exchanges, jobs, ping, queues, quotas, requests,
+    rules, schedules, subscribers, teams, top, transactions, users,
 };
 
 use crate::offline::doctor::Doctor;

@@ -12,6 +12,7 @@ use kubemq_management as management;
 use kubemq_node::limits as node;
 use kubemq_peers::limits as peers;
 use kubemq_policy as policy;
+use kubemq_port_amqp::limits as amqp;
 #[cfg(feature = "kafka-listener")]
 use kubemq_port_kafka::limits as kafka;
 use kubemq_port_kubemq::limits as kubemq;
@@ -245,6 +246,13 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     ("ranges of offsets in one transaction", Count(broker::MAX_TRANSACTION_RANGES as u64)),
     ("group offsets in one transaction", Count(broker::MAX_TRANSACTION_OFFSETS as u64)),
     ("topics of its last transaction", Count(broker::MAX_PROTECTING_TOPICS as u64)),
+    // The AMQP port
+    ("size of an AMQP frame", Bytes(amqp::MAX_FRAME_BYTES as u64)),
+    ("depth of the tables and arrays in an AMQP frame", Count(kubemq_proto::amqp::MAX_DEPTH as u64)),
+    ("channels of one AMQP connection", Count(amqp::MAX_CHANNELS as u64)),
+    ("consumers on one AMQP channel", Count(amqp::MAX_CONSUMERS as u64)),
+    ("size of the unfinished requests of one AMQP connection", Bytes(amqp::MAX_BACKLOG_BYTES as u64)),
+    ("time for an AMQP client to open its connection", Time(amqp::HANDSHAKE_TIMEOUT)),
     // The write path
     ("operations on this node that are waiting to be batched", Count(replica::outbox::MAX_PENDING_OPERATIONS as u64)),
     ("bytes of the operations on this node that are waiting", Bytes(replica::outbox::MAX_PENDING_BYTES as u64)),

@@ -44,6 +44,12 @@ pub(super) const TASKS: &[Task] = &[
         names: &["kafka"],
     },
     Task {
+        title: "Accept RabbitMQ clients",
+        introduction: "The AMQP 0-9-1 port has the same TLS and logins as the other ports for clients. See \
+            [Migrate from RabbitMQ](rabbitmq.md).",
+        names: &["amqp"],
+    },
+    Task {
         title: "Keep and delete stored data",
         introduction: "Reading a stored event does not remove it, so these settings decide when old events, unused \
             offsets and empty channels are deleted. [Rules](rules.md) can set the retention of single \

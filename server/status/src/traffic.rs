@@ -269,7 +269,9 @@ impl Traffic {
         let mut rows = self.rows.lock();
         let is_retained = |category, channel: &str, clients: &Clients| {
             let mut all = clients.named.values().chain(&clients.others);
-            all.any(|row| Arc::strong_count(row) > 1) || [OTHERS, TEMPORARY].contains(&channel) || exists(category, channel)
+            all.any(|row| Arc::strong_count(row) > 1)
+                || [OTHERS, TEMPORARY].contains(&channel)
+                || exists(category, channel)
         };
         if rows.named >= self.max_client_rows.max(1)
             || rows.channels.values().any(|channels| channels.len() >= MAX_CHANNELS)

@@ -27,6 +27,8 @@ import { ClusterScreen } from "./screens/Cluster";
 import { ConfigScreen } from "./screens/Config";
 import { ChannelScreen } from "./screens/channel/Channel";
 import { DeadLetterQueueScreen, DeadLettersScreen } from "./screens/DeadLetters";
+import { ExchangeScreen } from "./screens/exchanges/Exchange";
+import { ExchangesScreen } from "./screens/exchanges/Exchanges";
 import { GroupsScreen } from "./screens/Groups";
 import { JobsScreen } from "./screens/Jobs";
 import { TailScreen } from "./screens/messages/Tail";
@@ -45,6 +47,8 @@ function screenOf([section, first, second]: string[], overview: Resource<Overvie
       return <OverviewScreen overview={overview} />;
     case "channels":
       return kind && second ? <ChannelScreen id={{ kind, name: second }} /> : <ChannelsScreen />;
+    case "exchanges":
+      return first ? <ExchangeScreen name={first} /> : <ExchangesScreen />;
     case "groups":
       return <GroupsScreen />;
     case "dead-letters":

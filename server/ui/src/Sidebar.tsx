@@ -17,6 +17,7 @@ import { chooseUtc, isUtc } from "./lib/zone";
 const SECTIONS: { section?: string; title: string; icon: IconName; needsAdmin?: boolean }[] = [
   { title: "Overview", icon: "overview" },
   { section: "channels", title: "Channels", icon: "channels" },
+  { section: "exchanges", title: "Exchanges", icon: "exchanges" },
   { section: "groups", title: "Consumer groups", icon: "groups" },
   { section: "dead-letters", title: "Dead letters", icon: "deadLetters" },
   { section: "jobs", title: "Jobs", icon: "jobs" },

@@ -19,6 +19,9 @@ kafka: [9092]
 kafkaExternal: [{{ . }}]
 {{- end }}
 {{- end }}
+{{- if (.Values.amqp).enabled }}
+amqp: [5672]
+{{- end }}
 {{- with .Values.bindingPorts }}
 bindings: {{ values . | sortAlpha | join ", " | printf "[%s]" }}
 {{- end }}

@@ -29,6 +29,9 @@ spec:
         - {name: kafka-external, containerPort: {{ . }}}
         {{- end }}
         {{- end }}
+        {{- if (.Values.amqp).enabled }}
+        - {name: amqp-port, containerPort: 5672}
+        {{- end }}
         {{- range $portName, $port := .Values.bindingPorts }}
         - {name: {{ quote $portName }}, containerPort: {{ $port }}}
         {{- end }}

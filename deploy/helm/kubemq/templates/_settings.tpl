@@ -68,6 +68,17 @@ env:
   - {name: CONNECTORS_KAFKA_MAX_MESSAGE_BYTES, value: "{{ int . }}"}
   {{- end }}
   {{- end }}
+  {{- if (.Values.amqp).enabled }}
+  - {name: KUBEMQ_AMQP_ENABLE, value: "true"}
+  # Kubernetes sets this variable to a URL if the Service is named kubemq-amqp.
+  - {name: KUBEMQ_AMQP_PORT, value: "5672"}
+  {{- with .Values.amqp.virtualHosts }}
+  - {name: KUBEMQ_AMQP_VIRTUAL_HOSTS, value: {{ join "," . | quote }}}
+  {{- end }}
+  {{- with .Values.amqp.maxMessageBytes }}
+  - {name: KUBEMQ_AMQP_MAX_MESSAGE_BYTES, value: "{{ int . }}"}
+  {{- end }}
+  {{- end }}
   {{- with include "kubemq.bucket" . | trim }}{{ nindent 2 . }}{{ end }}
   {{- with .Values.tls }}
   {{- if .secretName }}

@@ -72,6 +72,24 @@ spec:
 {{- end }}
 {{- end }}
 {{- end }}
+{{- if (.Values.amqp).enabled }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-amqp
+  labels: {app: {{ $name }}, interface: amqp}
+  {{- include "kubemq.serviceAnnotations" (list $ "amqp") }}
+spec:
+  type: {{ .Values.expose.amqp | default "ClusterIP" }}
+  selector: {app: {{ $name }}}
+  ports:
+    - {name: amqp-port, port: 5672}
+    {{- if .Values.tls.secretName }}
+    # The default port of amqps:// URLs.
+    - {name: amqps-port, port: 5671, targetPort: 5672}
+    {{- end }}
+{{- end }}
 {{- with .Values.bindingPorts }}
 ---
 apiVersion: v1

@@ -58,7 +58,7 @@ async fn get_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<C
     let oldest_at = view.oldest_at(&figures).await;
     let topic = Some(call.gateway.state().topic_of(name)).filter(|topic| kind == Kind::EventsStore && *topic != name);
     let (declaration, exchange_bindings) =
- if kind == Kind::Queue { exchanges::of_queue(&call, name)? } else { Default::default() };
+        if kind == Kind::Queue { exchanges::of_queue(&call, name)? } else { Default::default() };
 
     Ok(Json(ChannelDetails {
         channel: view.describe(&figures, oldest_at),

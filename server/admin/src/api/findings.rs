@@ -472,7 +472,9 @@ impl Suspects {
             self.omitted.insert(FindingCode::NoConsumers, (old.len() - MAX_SUBJECTS) as u64);
         }
 
-        for Unattended { name, waiting } in view.inventory.stored_before(limit, std::mem::take(&mut self.forwarding)).await {
+        for Unattended { name, waiting } in
+            view.inventory.stored_before(limit, std::mem::take(&mut self.forwarding)).await
+        {
             let summary = format!("Queue {name} could not forward {} for a minute.", counted(waiting, "dead letter"));
             let advice = "Check for a full disk, index or quota, and for a hold. Forwarding resumes by itself.";
             findings.push(about(&name, FindingCode::ForwardingStuck, summary, advice));

@@ -336,7 +336,11 @@ impl ChannelFigures {
             totals: *channel.totals(),
             oldest,
             last_sequence: last,
-            dead_letters: if channel.kind() == Kind::Queue && !is_forward_queue(channel.name()) { channel.dead_letters() } else { 0 },
+            dead_letters: if channel.kind() == Kind::Queue && !is_forward_queue(channel.name()) {
+                channel.dead_letters()
+            } else {
+                0
+            },
             as_of: Some(AsOf::now(view.state(), channel)),
             ..Self::unstored(channel.kind(), Arc::clone(channel.name()))
         }

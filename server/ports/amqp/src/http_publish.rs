@@ -67,7 +67,9 @@ fn parse(exchange: &str, body: &[u8]) -> Result<Publication, Exception> {
     let payload = text("payload", field("payload")?)?;
     let body = match text("payload_encoding", field("payload_encoding")?)? {
         "string" => payload.into(),
-        "base64" => STANDARD.decode(payload).map_err(|error| invalid(format_args!("'payload' is no base64: {error}")))?,
+        "base64" => {
+            STANDARD.decode(payload).map_err(|error| invalid(format_args!("'payload' is no base64: {error}")))?
+        }
         _ => return Err(invalid("'payload_encoding' must be string or base64")),
     };
 

@@ -125,9 +125,9 @@ impl Migrate {
     /// Runs the command and returns the exit code of the process.
     pub(super) fn run(self) -> ExitCode {
         let kafka = match self.system {
-System::Kafka(kafka) => kafka,
-System::Rabbitmq(import) => return import.run(self.connection),
-};
+            System::Kafka(kafka) => kafka,
+            System::Rabbitmq(import) => return import.run(self.connection),
+        };
 
         if kafka.scope.source.is_given()
             && let Err(failure) = source::require_driver()

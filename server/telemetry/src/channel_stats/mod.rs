@@ -186,10 +186,10 @@ fn read_channels(
     sums.update(labeled_channels(view, kind).map(|(label, channel)| {
         let Totals { expired, dead_lettered, redelivered, .. } = *channel.totals();
         let label = match label {
-OTHER_LABEL => &others,
-TEMPORARY => &temporary,
-_ => channel.name(),
-};
+            OTHER_LABEL => &others,
+            TEMPORARY => &temporary,
+            _ => channel.name(),
+        };
         (
             Arc::clone(channel.name()),
             Arc::clone(label),

@@ -67,6 +67,10 @@ export const api = {
   cancelDelayed: (channel: T.SeenChannel, key: string) =>
     remove<T.Cancellation>(`${channelPath(channel)}/delayed`, { key, asOf: channel.asOf }),
 
+  exchanges: (search: string) => list<T.Exchange>("exchanges", { search }),
+  exchange: (name: string) => get<T.ExchangeDetails>(`exchanges/${encode(name)}`),
+  deleteExchange: (name: string) => remove(`exchanges/${encode(name)}`),
+
   groups: (search: string, sort: string) => list<T.Group>("groups", { search, sort }),
   partitions: (channel: T.ChannelId, group: string | null) =>
     get<T.Topic>(`${channelPath(channel)}/partitions`, { group }),

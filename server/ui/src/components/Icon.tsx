@@ -3,6 +3,7 @@ const CIRCLE = "M3 12a9 9 0 1 0 18 0a9 9 0 1 0-18 0";
 const PATHS = {
   overview: "M3 12h4l3-8 4 16 3-8h4",
   channels: "M4 6h16M4 12h11M4 18h6",
+  exchanges: "M3 7h4l10 10h4M3 17h4L17 7h4M19 5l2 2-2 2M19 15l2 2-2 2",
   groups: "M3 12h18M9 12V5h12M9 12v7h12M19 3l2 2-2 2M19 10l2 2-2 2M19 17l2 2-2 2",
   deadLetters: "M12 19H4V5h16v7M4 6l8 6 8-6M16 16l5 5M21 16l-5 5",
   jobs: "M4 12a8 8 0 0 1 14-5l2 2M20 4v5h-5M20 13a8 8 0 0 1-14 4l-2-2M4 20v-5h5",

@@ -16,6 +16,7 @@ export const KINDS: Record<ChannelKind, KindInfo> = {
   events: { one: "Events", many: "Events", receiver: "subscriber", isStored: false, canSend: true },
   commands: { one: "Commands", many: "Commands", receiver: "responder", isStored: false, canSend: false },
   queries: { one: "Queries", many: "Queries", receiver: "responder", isStored: false, canSend: false },
+  exchanges: { one: "Exchange", many: "Exchanges", receiver: "queue", isStored: false, canSend: false },
 };
 
 export const ALL_KINDS = Object.keys(KINDS) as ChannelKind[];

@@ -39,7 +39,7 @@ export function link(segments: string[], parameters: Parameters = {}): string {
 }
 
 export const channelLink = ({ kind, name }: ChannelId, parameters?: Parameters) =>
-  link(["channels", kind, name], parameters);
+  link(kind === "exchanges" ? ["exchanges", name] : ["channels", kind, name], parameters);
 
 export const ruleLink = ({ kind, pattern }: RuleId) => link(["rules", kind, pattern]);
 

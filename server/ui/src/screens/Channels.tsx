@@ -18,6 +18,9 @@ import { FirstMessage } from "./FirstMessage";
 import { TailDialog } from "./messages/Tail";
 import { RemoveTeamDialog } from "./RemoveTeam";
 
+/** Exchanges have a screen of their own. */
+const MESSAGE_KINDS = ALL_KINDS.filter((kind) => kind !== "exchanges");
+
 const ORDERS: [string, string][] = [
   ["oldest", "Longest wait first"],
   ["messages", "Most messages first"],
@@ -53,7 +56,7 @@ export function ChannelsScreen() {
         <Segments
           label="Kind"
           value={kind ?? ""}
-          options={[["", "All"], ...ALL_KINDS.map((one): [string, string] => [one, KINDS[one].many])]}
+          options={[["", "All"], ...MESSAGE_KINDS.map((one): [string, string] => [one, KINDS[one].many])]}
           onChange={(value) => setParameters({ kind: value })}
         />
         <Select

@@ -45,7 +45,11 @@ impl<T: DeserializeOwned + Default> FromRequest<Rest> for JsonToStore<T> {
 }
 
 /// Reads a body that is empty or may be JSON, and reserves the memory for parsing it.
-pub(super) async fn read_json(request: Request, rest: &Rest, max_bytes: usize) -> Result<(Bytes, Reservation), RestError> {
+pub(super) async fn read_json(
+    request: Request,
+    rest: &Rest,
+    max_bytes: usize,
+) -> Result<(Bytes, Reservation), RestError> {
     let is_json = may_be_json(&request);
     let limits = BodyLimits { max_bytes, timeout: rest.options.read_timeout };
     let mut memory = rest.admission.ingest.reservation();

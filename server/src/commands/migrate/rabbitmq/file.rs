@@ -158,7 +158,9 @@ impl Definitions {
     fn parse(bytes: &[u8], host: Option<&str>) -> Result<Self, String> {
         let text = kubemq_schema::text::decode(bytes)?;
         let foreign = |cause: String| {
-            format!("this is not an export of RabbitMQ's definitions: {cause}; use `rabbitmqctl export_definitions FILE`")
+            format!(
+                "this is not an export of RabbitMQ's definitions: {cause}; use `rabbitmqctl export_definitions FILE`"
+            )
         };
 
         let sections: Map<String, Value> = serde_json::from_str(&text).map_err(|error| foreign(error.to_string()))?;

@@ -71,7 +71,8 @@ impl RabbitMq {
         if self.dry_run || is_blocked {
             output::result(broker.output(), &check.report, &check.report)?;
             let parts = units::count(omissions.len() as u64, "part");
-            let blocked = format!("{parts} of the file cannot be imported, so nothing was changed; --partial imports the rest");
+            let blocked =
+                format!("{parts} of the file cannot be imported, so nothing was changed; --partial imports the rest");
             return if is_blocked { Err(Failure::Failed(blocked)) } else { Ok(CommandOutcome::Done) };
         }
 
@@ -90,7 +91,9 @@ impl RabbitMq {
         }
 
         let parts = units::count(late.len() as u64, "part");
-        Err(Failure::Failed(format!("the broker rejected {parts} after the check; remove the cause and run this again")))
+        Err(Failure::Failed(format!(
+            "the broker rejected {parts} after the check; remove the cause and run this again"
+        )))
     }
 }
 

@@ -3,16 +3,17 @@
 use kubemq_api::{ChannelKind, Topology, TopologyBinding, TopologyExchange, TopologyQueue};
 use serde_json::Value;
 
-use super::report::Omission;
 use super::file::{Binding, Definitions, DestinationType, Exchange, Queue};
 use super::policies::Policies;
+use super::report::Omission;
 
 /// The exchanges through which RabbitMQ publishes its own logs and traces. Its exports have them.
 const OWN_EXCHANGES: &str = "amq.rabbitmq.";
 /// The exchanges that every virtual host has. Exports leave them out.
 const BUILT_IN_EXCHANGES: [&str; 5] = ["amq.direct", "amq.fanout", "amq.topic", "amq.headers", "amq.match"];
 /// The global parameters that only describe the cluster.
-const CLUSTER_PARAMETERS: [&str; 4] = ["cluster_name", "cluster_tags", "internal_cluster_id", "imported_definition_hash_value"];
+const CLUSTER_PARAMETERS: [&str; 4] =
+    ["cluster_name", "cluster_tags", "internal_cluster_id", "imported_definition_hash_value"];
 
 /// Returns what the export has apart from its topology and its policies.
 pub(super) fn unsupported(file: &Definitions) -> Vec<Omission> {
@@ -22,7 +23,9 @@ pub(super) fn unsupported(file: &Definitions) -> Vec<Omission> {
         omissions.push(Omission::new("user", &user.name, "", reason));
     }
 
-    for (what, permissions) in [("permissions of", &file.permissions), ("topic permissions of", &file.topic_permissions)] {
+    for (what, permissions) in
+        [("permissions of", &file.permissions), ("topic permissions of", &file.topic_permissions)]
+    {
         let reason = "grant rights on queues and exchanges with `kubemq users`";
         omissions.extend(permissions.iter().map(|it| Omission::new(what, &it.user, &it.vhost, reason)));
     }

@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use regex::Regex;
 use serde_json::{Map, Value};
 
-use super::report::Omission;
 use super::file::Policy;
+use super::report::Omission;
 
 const EXCHANGE: &str = "exchange";
 const ALTERNATE_EXCHANGE: &str = "alternate-exchange";
@@ -39,7 +39,7 @@ const HINTS: [&str; 7] = [
 /// RabbitMQ does not apply a policy with one of these keys to a classic queue.
 const NOT_FOR_CLASSIC: [&str; 4] = ["delivery-limit", "dead-letter-strategy", "target-group-size", "max-age"];
 /// Nor one with one of these to a quorum queue.
-const NOT_FOR_QUORUM: [&str; 3] = ["queue-mode", "queue-version", "max-age"];
+const NOT_FOR_QUORUM: [&str; 2] = ["queue-mode", "max-age"];
 
 /// The policies of one virtual host, the highest priority first.
 pub(super) struct Policies<'a>(Vec<(&'a Policy, Pattern)>);
@@ -119,7 +119,8 @@ impl Pattern {
         };
 
         // The look-ahead ends at the first parenthesis that leaves a valid expression before it.
-        let split = |(end, _): (usize, &str)| Regex::new(&rest[..end]).is_ok().then(|| (&rest[..end], &rest[end + 1..]));
+        let split =
+            |(end, _): (usize, &str)| Regex::new(&rest[..end]).is_ok().then(|| (&rest[..end], &rest[end + 1..]));
         let (excluded, required) = rest.match_indices(')').find_map(split)?;
         // An alternative after it would not be subject to it.
         if required.contains('|') {

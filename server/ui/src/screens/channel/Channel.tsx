@@ -14,6 +14,7 @@ import { bytes, capitalize, count, plural } from "../../lib/format";
 import { KINDS } from "../../lib/kinds";
 import { useSeries } from "../../lib/rates";
 import { link, linkWith, useRoute } from "../../lib/router";
+import { Declaration } from "../exchanges/Topology";
 import { Messages } from "../messages/Messages";
 import { Tail } from "../messages/Tail";
 import { CancelDialog } from "./CancelDialog";
@@ -72,6 +73,8 @@ export function ChannelScreen({ id }: { id: ChannelId }) {
           <Badge>{KINDS[id.kind].one}</Badge>
           {channel?.paused && <Badge tone="warning">paused</Badge>}
           {channel?.pausedKeys ? <Badge tone="warning">{plural(channel.pausedKeys, "paused key")}</Badge> : null}
+          {channel?.declaration?.exclusive && <Badge tone="info">exclusive</Badge>}
+          {channel?.declaration?.autoDelete && <Badge tone="info">auto-delete</Badge>}
           {channel?.mirror && <Badge tone="info">mirror</Badge>}
           {channel?.compactedBy && <Badge tone="info">compacted by {channel.compactedBy}</Badge>}
         </>
@@ -178,6 +181,7 @@ function Sections({ channel, changes }: { channel: ChannelDetails; changes: numb
     ...(KINDS[channel.kind].isStored ? ["messages"] : []),
     ...(hasKeys && channel.canRead ? ["keys"] : []),
     ...(channel.kind === "events_store" ? ["offsets", "partitions"] : []),
+    ...(channel.declaration || channel.exchangeBindings?.length ? ["declaration"] : []),
     ...(admin ? ["clients"] : []),
     "details",
     ...(channel.canRead && (channel.kind === "events" || channel.kind === "events_store") ? ["tail"] : []),
@@ -196,6 +200,7 @@ function Sections({ channel, changes }: { channel: ChannelDetails; changes: numb
       {current === "tail" && <Tail channel={channel} />}
       {current === "offsets" && <Subscribers channel={channel} />}
       {current === "partitions" && <Partitions channel={channel} />}
+      {current === "declaration" && <Declaration channel={channel} />}
       {current === "clients" && <Consumers channel={channel} />}
       {current === "details" && <Details channel={channel} />}
     </>
