@@ -17,6 +17,7 @@ const SECTIONS: &[&str] = &["api.oidc", "authentication.jwtConfig", "authenticat
 /// Names that only look like settings of the server.
 const OTHER_NAMES: &[&str] = &[
     // Values of the chart.
+    "amqp.enabled",
     "backup.claimName",
     "backup.schedule",
     "cluster.secretName",

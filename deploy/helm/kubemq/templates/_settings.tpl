@@ -70,8 +70,6 @@ env:
   {{- end }}
   {{- if (.Values.amqp).enabled }}
   - {name: KUBEMQ_AMQP_ENABLE, value: "true"}
-  # Kubernetes sets this variable to a URL if the Service is named kubemq-amqp.
-  - {name: KUBEMQ_AMQP_PORT, value: "5672"}
   {{- with .Values.amqp.virtualHosts }}
   - {name: KUBEMQ_AMQP_VIRTUAL_HOSTS, value: {{ join "," . | quote }}}
   {{- end }}
