@@ -376,6 +376,28 @@ mod tests {
     }
 
     #[test]
+    fn server_named_queues_share_a_row_that_outlives_them() {
+        let traffic = Traffic::new(0);
+        for queue in ["amq.gen-a", "shop.amq.gen-b", "orders"] {
+            count(&traffic, queue, "client");
+        }
+
+        let snapshot = traffic.snapshot(|_, _| false);
+        assert_eq!((snapshot.len(), messages(&snapshot, Kind::Queue, TEMPORARY, "")), (1, 2));
+    }
+
+    #[test]
+    fn exchanges_beyond_the_limit_share_a_count_of_unroutable_messages() {
+        let traffic = Traffic::new(0);
+        for number in (0..MAX_CHANNELS + 2).chain([0]) {
+            traffic.count_unroutable(&number.to_string());
+        }
+
+        let counts = traffic.unroutable();
+        assert_eq!((counts.len(), counts["0"], counts[OTHERS]), (MAX_CHANNELS + 1, 2, 2));
+    }
+
+    #[test]
     fn clients_beyond_the_limit_share_a_row() {
         let traffic = Traffic::new(3);
         for client in ["a", "b", "a", "c", "d", "_other"] {

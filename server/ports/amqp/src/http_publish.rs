@@ -46,8 +46,9 @@ async fn publish(amqp: Option<Amqp>, settings: &ConnectionSettings, call: JsonCa
         .ok_or_else(|| Code::NotFound.because(format_args!("no vhost '{host}'; amqp.virtualHosts lists them")))?;
 
     let message = parse(if exchange.as_bytes() == DEFAULT_EXCHANGE { "" } else { exchange }, &call.body)?;
-    if message.body.len() > settings.max_message_bytes {
-        let (size, max) = (message.body.len(), settings.max_message_bytes);
+    let size = message.body.len();
+    let max = settings.max_message_bytes;
+    if size > max {
         return Err(invalid(format_args!("message size {size} is larger than configured max size {max}")));
     }
 

@@ -12,16 +12,19 @@ use super::middleware::Admitted;
 use super::request::read_json;
 
 pub(super) fn handler(route: JsonRoute) -> MethodRouter<Rest> {
-    post(
-        move |State(rest): State<Rest>,
-              Admitted(session): Admitted,
-              Path(parameters): Path<Vec<String>>,
-              request: Request| async move {
-            let (body, _memory) = read_json(request, &rest, rest.options.body_limit).await?;
-            let JsonResponse { status, body } = (route.handle)(JsonCall { session, parameters, body }).await;
+    post(move |rest, admitted, parameters, request| respond(route, rest, admitted, parameters, request))
+}
 
-            let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-            Ok::<Response, RestError>((status, [(header::CONTENT_TYPE, "application/json")], body).into_response())
-        },
-    )
+async fn respond(
+    route: JsonRoute,
+    State(rest): State<Rest>,
+    Admitted(session): Admitted,
+    Path(parameters): Path<Vec<String>>,
+    request: Request,
+) -> Result<Response, RestError> {
+    let (body, _memory) = read_json(request, &rest, rest.options.body_limit).await?;
+    let JsonResponse { status, body } = (route.handle)(JsonCall { session, parameters, body }).await;
+
+    let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    Ok((status, [(header::CONTENT_TYPE, "application/json")], body).into_response())
 }
