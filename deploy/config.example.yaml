@@ -193,7 +193,7 @@ grpc:
   # Environment: CONNECTORS_GRPC_PORT, GRPC_PORT, KUBEMQ_GRPC_PORT. Since 0.1.
   port: 50000
 
-  # The address that gRPC, REST and Kafka listen on: :: for all interfaces, 0.0.0.0 for all IPv4 interfaces,
+  # The address that gRPC, REST, Kafka and AMQP listen on: :: for all interfaces, 0.0.0.0 for all IPv4 interfaces,
   # 127.0.0.1 for localhost only. Until it is set, a broker without authentication rejects callers on other
   # machines. The variable KUBEMQ_DEFAULT_BIND_ADDRESS, which the image sets to ::, counts as its value if it has
   # no other. Values: an IP address. Environment: CONNECTORS_GRPC_BIND_ADDRESS, GRPC_BIND_ADDRESS. Since 0.1.
@@ -381,6 +381,24 @@ kafka:
   # to that long. It is Kafka's transaction.max.timeout.ms. Values: 1 to 2147483 seconds. Environment:
   # KUBEMQ_KAFKA_MAX_TRANSACTION_TIMEOUT. Since 0.5.
   maxTransactionTimeout: 900s
+
+amqp:
+
+  # Whether RabbitMQ's clients can connect, with AMQP 0-9-1. An AMQP queue is the queue of the same name. Values:
+  # true or false. Environment: KUBEMQ_AMQP_ENABLE. Since 0.8.
+  enable: false
+
+  # The port for AMQP clients, on grpc.bindAddress. 0 picks any free port. Values: a port, 0 to 65535.
+  # Environment: KUBEMQ_AMQP_PORT. Since 0.8.
+  port: 5672
+
+  # The virtual hosts that AMQP clients may use besides /. In the virtual host shop, the queue orders is the
+  # channel shop.orders. Values: a comma-separated list. Environment: KUBEMQ_AMQP_VIRTUAL_HOSTS. Since 0.8.
+  # virtualHosts:
+
+  # The max size of the body of a message that an AMQP client publishes. grpc.bodyLimit applies too. Values: 1 to
+  # 512MiB. Environment: KUBEMQ_AMQP_MAX_MESSAGE_BYTES. Since 0.8.
+  maxMessageBytes: 16MiB
 
 security:
 

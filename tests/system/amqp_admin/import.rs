@@ -25,18 +25,25 @@ async fn a_real_export_is_imported_with_its_policies_once_partial_is_accepted() 
     let blocked = migrate(&server, EXPORT.as_bytes(), &[], 1).await;
     let omitted = ["user 'worker'", "permissions of 'worker'", "x-local-random", "'stream'", "reject-publish-dlx"];
     assert_has(&blocked, &omitted);
-    assert_has(&blocked, &["from 'events' to 'history'", "would create 4 exchanges, 4 queues and 6 bindings"]);
+    assert_has(&blocked, &["from 'events' to 'history'", "would create 3 exchanges, 4 queues and 4 bindings"]);
+    assert_has(&blocked, &["no exchange 'by region' in vhost '/'; exports leave internal exchanges out"]);
     assert!(!blocked.contains("amq.rabbitmq.log"), "{blocked}");
     migrate(&server, EXPORT.as_bytes(), &["--partial", "--dry-run"], 0).await;
     assert_eq!(api.get("/channels").await["items"], unchanged);
 
     let first = migrate(&server, EXPORT.as_bytes(), &["--partial"], 0).await;
-    assert_has(&first, &["Created 4 exchanges, 4 queues and 6 bindings"]);
+    assert_has(&first, &["Created 3 exchanges, 4 queues and 4 bindings"]);
     let second = migrate(&server, EXPORT.as_bytes(), &["--partial"], 0).await;
     assert_has(
         &second,
-        &["Created 0 exchanges, 0 queues and 0 bindings", "there: 4 exchanges, 4 queues and 6 bindings"],
+        &["Created 0 exchanges, 0 queues and 0 bindings", "there: 3 exchanges, 4 queues and 4 bindings"],
     );
+
+    let mut completed: Value = serde_json::from_str(EXPORT).unwrap();
+    let internal = json!({"vhost": "/", "name": "by region", "type": "headers", "durable": true, "internal": true});
+    completed["exchanges"].as_array_mut().unwrap().push(internal);
+    let third = migrate(&server, completed.to_string().as_bytes(), &["--partial"], 0).await;
+    assert_has(&third, &["Created 1 exchange, 0 queues and 2 bindings"]);
 
     let defaults =
         async |queue: &str| api.get(&format!("/channels/queues/{queue}")).await["declaration"]["defaults"].take();

@@ -318,7 +318,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Lists the channels that the caller may see. */
+        /** Lists the channels that the caller may see. A queue `NAME..forward` is listed only while it has messages. */
         get: operations["list_channels"];
         put?: never;
         post?: never;
@@ -834,6 +834,41 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/exchanges": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the exchanges that the caller may see. A built-in one is listed once it has had a binding or a counted message. */
+        get: operations["list_exchanges"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/exchanges/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns an exchange with its figures and bindings. */
+        get: operations["get_exchange"];
+        put?: never;
+        post?: never;
+        /** Deletes an exchange with its bindings. Its queues keep their messages. */
+        delete: operations["delete_exchange"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/groups": {
         parameters: {
             query?: never;
@@ -1166,6 +1201,23 @@ export interface paths {
          *     its prefix afterward: 409.
          */
         delete: operations["remove_team"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/topology": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Declares exchanges, then queues, then bindings. What exists is never changed, and a rejected item stops no other. */
+        post: operations["declare_topology"];
+        delete?: never;
         options?: never;
         head?: never;
         patch?: never;
@@ -1841,6 +1893,9 @@ export interface components {
              *     records, or `tags.NAME`.
              */
             compactedBy?: string | null;
+            declaration?: components["schemas"]["QueueDeclaration"] | null;
+            /** @description Of the first 1000 bindings to a queue, those from exchanges that the caller may see. */
+            exchangeBindings?: components["schemas"]["ExchangeBinding"][];
             /**
              * Format: int64
              * @description The sequence of the oldest message.
@@ -1868,7 +1923,7 @@ export interface components {
          * @description The messaging pattern of a channel.
          * @enum {string}
          */
-        ChannelKind: "queues" | "events_store" | "events" | "commands" | "queries";
+        ChannelKind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
         /** @description A limit or a rule's setting that applies to a channel. */
         ChannelSetting: {
             /** @description The name of the setting, such as `maxAge`. */
@@ -2184,6 +2239,71 @@ export interface components {
             /** @description The name. */
             name: string;
         };
+        /** @description An exchange and its figures. */
+        Exchange: {
+            /** @description The arguments of its declaration. */
+            arguments: {
+                [key: string]: unknown;
+            };
+            /** @description Whether it is deleted with its last binding. */
+            autoDelete: boolean;
+            /**
+             * Format: int64
+             * @description The number of bindings from it.
+             */
+            bindingCount: number;
+            /** @description Whether every virtual host has it, so that it cannot be deleted. */
+            builtIn: boolean;
+            /** @description The arguments that an imported policy adds. */
+            defaults: {
+                [key: string]: unknown;
+            };
+            /** @description Whether it was declared as durable. Every exchange survives a restart. */
+            durable: boolean;
+            /** @description Whether only other exchanges may send to it. */
+            internal: boolean;
+            /** @description Its name, after the prefix of its virtual host. `amq.default` is the default exchange. */
+            name: string;
+            /**
+             * Format: int64
+             * @description The messages that clients published to it since the nodes started. Null for the default exchange, whose messages
+             *     only their queues count.
+             */
+            published?: number | null;
+            /** @description `direct`, `fanout`, `topic`, `headers` or `x-delayed-message`. */
+            type: string;
+            /**
+             * Format: int64
+             * @description The messages that reached no queue and were dropped, since the nodes started.
+             */
+            unroutable: number;
+        };
+        /** @description A binding from an exchange to a queue or to another exchange. */
+        ExchangeBinding: {
+            /** @description The headers that a headers exchange matches. */
+            arguments: {
+                [key: string]: unknown;
+            };
+            /** @description Where they go. */
+            destination: string;
+            /** @description `queues` or `exchanges`. */
+            destinationKind: components["schemas"]["ChannelKind"];
+            /** @description The routing key or the pattern. */
+            routingKey: string;
+            /** @description The exchange that messages come from. */
+            source: string;
+        };
+        /** @description An exchange with its bindings. */
+        ExchangeDetails: components["schemas"]["Exchange"] & {
+            /** @description Of the first 1000 bindings from it and the first 1000 to it, those whose two ends the caller may see. */
+            bindings: components["schemas"]["ExchangeBinding"][];
+            /** @description Whether the caller may delete it. */
+            canDelete: boolean;
+            /** @description The names of the nodes that did not respond. */
+            missing: string[];
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
+        };
         /** @description The next matches of an export. A page may be empty although `next` is set. */
         ExportPage: {
             /**
@@ -2413,7 +2533,7 @@ export interface components {
          * @description The kinds of problem.
          * @enum {string}
          */
-        FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "clocks_differ" | "certificate_expiring" | "on_hold" | "backup_failing" | "backup_late" | "backup_incomplete" | "objects_missing" | "settings_differ" | "reload_failed" | "schedule_warning" | "binding_waiting" | "dead_letters" | "no_consumers" | "queue_paused" | "sends_rejected" | "messages_dropped" | "consumers_stuck" | "group_behind" | "schedule_waiting" | "job_waiting" | "too_many_groups" | "quota_nearly_full" | "clients_throttled" | "packing_behind" | "bucket_failing" | "bucket_not_owned" | "compaction_unconfirmed" | "transaction_blocking" | "topic_setting_ignored" | "expires_before_offload" | "unauthenticated_source" | "diverged_data" | "rule_cannot_act" | "workers_saturated" | "retention_held" | "unreadable_document";
+        FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "clocks_differ" | "certificate_expiring" | "on_hold" | "backup_failing" | "backup_late" | "backup_incomplete" | "objects_missing" | "settings_differ" | "reload_failed" | "schedule_warning" | "binding_waiting" | "dead_letters" | "no_consumers" | "forwarding_stuck" | "queue_paused" | "sends_rejected" | "messages_dropped" | "consumers_stuck" | "group_behind" | "schedule_waiting" | "job_waiting" | "too_many_groups" | "quota_nearly_full" | "clients_throttled" | "packing_behind" | "bucket_failing" | "bucket_not_owned" | "compaction_unconfirmed" | "transaction_blocking" | "topic_setting_ignored" | "expires_before_offload" | "unauthenticated_source" | "diverged_data" | "rule_cannot_act" | "workers_saturated" | "retention_held" | "unreadable_document";
         /** @description A Kafka or native consumer group on one channel of stored events. */
         Group: {
             /** @description The channel, which is a topic to Kafka clients. */
@@ -3242,6 +3362,59 @@ export interface components {
             total?: number | null;
         };
         /** @description One page of a list. */
+        Page_Exchange: {
+            /** @description The items of this page. */
+            items: {
+                /** @description The arguments of its declaration. */
+                arguments: {
+                    [key: string]: unknown;
+                };
+                /** @description Whether it is deleted with its last binding. */
+                autoDelete: boolean;
+                /**
+                 * Format: int64
+                 * @description The number of bindings from it.
+                 */
+                bindingCount: number;
+                /** @description Whether every virtual host has it, so that it cannot be deleted. */
+                builtIn: boolean;
+                /** @description The arguments that an imported policy adds. */
+                defaults: {
+                    [key: string]: unknown;
+                };
+                /** @description Whether it was declared as durable. Every exchange survives a restart. */
+                durable: boolean;
+                /** @description Whether only other exchanges may send to it. */
+                internal: boolean;
+                /** @description Its name, after the prefix of its virtual host. `amq.default` is the default exchange. */
+                name: string;
+                /**
+                 * Format: int64
+                 * @description The messages that clients published to it since the nodes started. Null for the default exchange, whose messages
+                 *     only their queues count.
+                 */
+                published?: number | null;
+                /** @description `direct`, `fanout`, `topic`, `headers` or `x-delayed-message`. */
+                type: string;
+                /**
+                 * Format: int64
+                 * @description The messages that reached no queue and were dropped, since the nodes started.
+                 */
+                unroutable: number;
+            }[];
+            /** @description The names of the nodes that did not respond. Their part is not included. */
+            missing: string[];
+            /** @description The `cursor` of the next page, or null after the last page. */
+            next?: string | null;
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
+            /**
+             * Format: int64
+             * @description The number of items in all pages, if it is known.
+             */
+            total?: number | null;
+        };
+        /** @description One page of a list. */
         Page_Group: {
             /** @description The items of this page. */
             items: {
@@ -3678,6 +3851,23 @@ export interface components {
             title: string;
             /** @description A stable name for programs, such as `urn:kubemq:problem:not-found`. */
             type: string;
+        };
+        /** @description What an AMQP client or an import has declared about a queue. */
+        QueueDeclaration: {
+            /** @description The arguments of its declaration. */
+            arguments: {
+                [key: string]: unknown;
+            };
+            /** @description Whether it is deleted with its last consumer. */
+            autoDelete: boolean;
+            /** @description The arguments that an imported policy adds. */
+            defaults: {
+                [key: string]: unknown;
+            };
+            /** @description Whether it was declared as durable. Every queue survives a restart. */
+            durable: boolean;
+            /** @description Whether it ends with the connection that declared it. */
+            exclusive: boolean;
         };
         /** @description A key from `fairBy` or `orderBy` that has messages or is paused. */
         QueueKey: {
@@ -4173,6 +4363,137 @@ export interface components {
              * @description The offset of its oldest record.
              */
             startOffset: number;
+        };
+        /** @description Exchanges, queues and bindings of one virtual host, under the names that AMQP clients use. */
+        Topology: {
+            /** @description The bindings. Their ends must exist, or be in this request. */
+            bindings?: components["schemas"]["TopologyBinding"][];
+            /** @description The exchanges. */
+            exchanges?: components["schemas"]["TopologyExchange"][];
+            /** @description The queues. */
+            queues?: components["schemas"]["TopologyQueue"][];
+            /** @description `/`, or one that `amqp.virtualHosts` lists. */
+            virtualHost: string;
+        };
+        /** @description A binding to create. */
+        TopologyBinding: {
+            /**
+             * @description The headers that a headers exchange matches.
+             * @default {}
+             */
+            arguments?: {
+                [key: string]: unknown;
+            };
+            /**
+             * @description Where they go.
+             * @default
+             */
+            destination?: string;
+            /**
+             * @description `queues` or `exchanges`.
+             * @default queues
+             */
+            destinationKind?: components["schemas"]["ChannelKind"];
+            /**
+             * @description The routing key or the pattern.
+             * @default
+             */
+            routingKey?: string;
+            /**
+             * @description The exchange that messages come from.
+             * @default
+             */
+            source?: string;
+        };
+        /** @description An exchange to declare. */
+        TopologyExchange: {
+            /**
+             * @description The arguments that clients declare.
+             * @default {}
+             */
+            arguments?: {
+                [key: string]: unknown;
+            };
+            /**
+             * @description Whether it is deleted with its last binding.
+             * @default false
+             */
+            autoDelete?: boolean;
+            /**
+             * @description More arguments, which clients need not repeat.
+             * @default {}
+             */
+            defaults?: {
+                [key: string]: unknown;
+            };
+            /**
+             * @description What clients declare as `durable`.
+             * @default false
+             */
+            durable?: boolean;
+            /**
+             * @description Whether only other exchanges may send to it.
+             * @default false
+             */
+            internal?: boolean;
+            /**
+             * @description Its name.
+             * @default
+             */
+            name?: string;
+            /**
+             * @description `direct`, `fanout`, `topic`, `headers` or `x-delayed-message`.
+             * @default
+             */
+            type?: string;
+        };
+        /** @description A queue to declare. */
+        TopologyQueue: {
+            /**
+             * @description The arguments that clients declare.
+             * @default {}
+             */
+            arguments?: {
+                [key: string]: unknown;
+            };
+            /**
+             * @description Whether it is deleted with its last consumer.
+             * @default false
+             */
+            autoDelete?: boolean;
+            /**
+             * @description More arguments, which clients need not repeat. Of two numbers, the lower one applies.
+             * @default {}
+             */
+            defaults?: {
+                [key: string]: unknown;
+            };
+            /**
+             * @description What clients declare as `durable`.
+             * @default false
+             */
+            durable?: boolean;
+            /**
+             * @description Its name.
+             * @default
+             */
+            name?: string;
+        };
+        /** @description What became of an exchange, a queue or a binding. With neither field set, it existed already. */
+        TopologyResult: {
+            /** @description Whether it was created, or in a dry run would be. */
+            created: boolean;
+            /** @description Why it was rejected. */
+            error?: string | null;
+        };
+        /** @description The result of each item of a topology, in the order of the request. */
+        TopologyResults: {
+            /** @description Those of the bindings. */
+            bindings: components["schemas"]["TopologyResult"][];
+            /** @description Those of the exchanges. */
+            exchanges: components["schemas"]["TopologyResult"][];
+            /** @description Those of the queues. */
+            queues: components["schemas"]["TopologyResult"][];
         };
         /** @description An open transaction. Topics that the caller may not see are left out, with their records and groups. */
         Transaction: {
@@ -5100,7 +5421,7 @@ export interface operations {
         parameters: {
             query?: {
                 /** @description Only channels of this kind. */
-                kind?: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind?: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description Only channels whose name contains this text, ignoring case. */
                 search?: string;
                 /** @description Only queues that hold dead letters. */
@@ -5144,7 +5465,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
             };
@@ -5178,7 +5499,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
             };
@@ -5216,7 +5537,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
             };
@@ -5253,7 +5574,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
             };
@@ -5287,7 +5608,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
             };
@@ -5336,7 +5657,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
             };
@@ -5386,7 +5707,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel, which must be `queues`. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the queue, percent-encoded. */
                 name: string;
             };
@@ -5426,7 +5747,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel, which must be `queues`. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the queue, percent-encoded. */
                 name: string;
                 /** @description The message's `delayedId`. */
@@ -5462,7 +5783,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel, which must be `queues`. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the queue, percent-encoded. */
                 name: string;
                 /** @description The message's `delayedId`. */
@@ -5507,7 +5828,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
             };
@@ -5553,7 +5874,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
             };
@@ -5604,7 +5925,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
             };
@@ -5655,7 +5976,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
             };
@@ -5689,7 +6010,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
             };
@@ -5741,7 +6062,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
                 /** @description The position of the message in the channel. */
@@ -5777,7 +6098,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
                 /** @description The position of the message in the channel. */
@@ -5825,7 +6146,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
             };
@@ -5862,7 +6183,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
             };
@@ -5902,7 +6223,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
             };
@@ -5939,7 +6260,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
             };
@@ -5973,7 +6294,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
             };
@@ -6014,7 +6335,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
             };
@@ -6053,7 +6374,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel, which must be `events_store`. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
                 /** @description Whether the subscriber is a client or a consumer group. */
@@ -6106,7 +6427,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel, which must be `events_store`. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
                 /** @description Whether the subscriber is a client or a consumer group. */
@@ -6144,7 +6465,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the channel. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The name of the channel, percent-encoded. */
                 name: string;
             };
@@ -6420,6 +6741,107 @@ export interface operations {
                 content: {
                     "application/json": components["schemas"]["DefinitionChanges"];
                 };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_exchanges: {
+        parameters: {
+            query?: {
+                /** @description Only exchanges whose name contains this text, in any case. */
+                search?: string;
+                /** @description The max number of items: 100 by default, at most 1000. */
+                limit?: number;
+                /** @description The `next` of the previous page. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_Exchange"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_exchange: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The name of the exchange after the prefix of its virtual host, percent-encoded. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ExchangeDetails"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_exchange: {
+        parameters: {
+            query?: {
+                /** @description Fails with 409 if the exchange has bindings. */
+                ifUnused?: boolean;
+            };
+            header?: never;
+            path: {
+                /** @description The name of the exchange after the prefix of its virtual host, percent-encoded. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The exchange is deleted. */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
             };
             /** @description The request failed. */
             default: {
@@ -7013,7 +7435,7 @@ export interface operations {
         parameters: {
             query?: {
                 /** @description Only rules for channels of this kind. */
-                kind?: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind?: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The max number of items: 100 by default, at most 1000. */
                 limit?: number;
                 /** @description The `next` of the previous page. */
@@ -7051,7 +7473,7 @@ export interface operations {
             header?: never;
             path: {
                 /** @description The kind of the rule's channels: `queues`, `events_store` or `events`. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The rule's pattern, percent-encoded. */
                 pattern: string;
             };
@@ -7095,7 +7517,7 @@ export interface operations {
             };
             path: {
                 /** @description The kind of the rule's channels: `queues`, `events_store` or `events`. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The rule's pattern, percent-encoded. */
                 pattern: string;
             };
@@ -7158,7 +7580,7 @@ export interface operations {
             };
             path: {
                 /** @description The kind of the rule's channels: `queues`, `events_store` or `events`. */
-                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                kind: "queues" | "events_store" | "events" | "commands" | "queries" | "exchanges";
                 /** @description The rule's pattern, percent-encoded. */
                 pattern: string;
             };
@@ -7536,6 +7958,67 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Team"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    declare_topology: {
+        parameters: {
+            query?: {
+                /** @description Checks the request and reports its result, but changes nothing. */
+                dryRun?: boolean;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "bindings": [
+                 *         {
+                 *           "destination": "billing",
+                 *           "routingKey": "order.*",
+                 *           "source": "events"
+                 *         }
+                 *       ],
+                 *       "exchanges": [
+                 *         {
+                 *           "durable": true,
+                 *           "name": "events",
+                 *           "type": "topic"
+                 *         }
+                 *       ],
+                 *       "queues": [
+                 *         {
+                 *           "durable": true,
+                 *           "name": "billing"
+                 *         }
+                 *       ],
+                 *       "virtualHost": "/"
+                 *     }
+                 */
+                "application/json": components["schemas"]["Topology"];
+            };
+        };
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TopologyResults"];
                 };
             };
             /** @description The request failed. */

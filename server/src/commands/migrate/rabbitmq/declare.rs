@@ -10,6 +10,8 @@ use super::report::{Omission, Report};
 
 /// The max number of items in a request, apart from the ends of its bindings. It keeps a request within its limits.
 const BATCH_ITEMS: usize = 100;
+/// RabbitMQ exports the bindings of an internal exchange, but not the exchange.
+const UNLISTED_EXCHANGE_ADVICE: &str = "exports leave internal exchanges out, so add it to the file";
 
 /// One pass over the topologies of a file.
 pub(super) struct Pass<'a> {
@@ -71,6 +73,10 @@ impl Pass<'_> {
         let exchanges: BTreeMap<_, _> = declared.exchanges.iter().map(|it| (it.name.as_str(), it)).collect();
         let queues: BTreeMap<_, _> = declared.queues.iter().map(|it| (it.name.as_str(), it)).collect();
 
+        let is_unlisted_exchange = |(kind, name): (ChannelKind, &str)| {
+            kind == ChannelKind::Exchanges && !name.starts_with("amq.") && !exchanges.contains_key(name)
+        };
+
         let mut accepted = Vec::new();
         for batch in all.chunks(BATCH_ITEMS) {
             let mut request = Topology { virtual_host: host.clone(), bindings: batch.to_vec(), ..Topology::default() };
@@ -85,6 +91,9 @@ impl Pass<'_> {
             for (binding, result) in batch.iter().zip(self.send(&request).await?.bindings) {
                 match self.report.bindings.add(result) {
                     Ok(()) => accepted.push(binding.clone()),
+                    Err(reason) if ends(binding).into_iter().any(is_unlisted_exchange) => {
+                        self.omit_binding(binding, host, format!("{reason}; {UNLISTED_EXCHANGE_ADVICE}"));
+                    }
                     Err(reason) => self.omit_binding(binding, host, reason),
                 }
             }

@@ -51,7 +51,8 @@ export function ExchangesScreen() {
     </Empty>
   ) : (
     <Empty icon="exchanges" title="No exchanges">
-      An exchange appears here once one of RabbitMQ's clients declares it. They connect while <code>amqp.enable</code> is on.
+      An exchange appears here once one of RabbitMQ's clients declares it. They connect while <code>amqp.enable</code>{" "}
+      is on.
     </Empty>
   );
 
@@ -61,7 +62,9 @@ export function ExchangesScreen() {
         <SearchBox label="Search by name" value={typed} onInput={(search) => setParameters({ search })} />
       </div>
       <Loaded resource={pages}>
-        {() => <PagedTable label="Exchanges" pages={pages} columns={COLUMNS} rowKey={({ name }) => name} empty={empty} />}
+        {() => (
+          <PagedTable label="Exchanges" pages={pages} columns={COLUMNS} rowKey={({ name }) => name} empty={empty} />
+        )}
       </Loaded>
     </Screen>
   );
