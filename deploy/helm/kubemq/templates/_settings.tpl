@@ -68,6 +68,15 @@ env:
   - {name: CONNECTORS_KAFKA_MAX_MESSAGE_BYTES, value: "{{ int . }}"}
   {{- end }}
   {{- end }}
+  {{- if (.Values.amqp).enabled }}
+  - {name: KUBEMQ_AMQP_ENABLE, value: "true"}
+  {{- with .Values.amqp.virtualHosts }}
+  - {name: KUBEMQ_AMQP_VIRTUAL_HOSTS, value: {{ join "," . | quote }}}
+  {{- end }}
+  {{- with .Values.amqp.maxMessageBytes }}
+  - {name: KUBEMQ_AMQP_MAX_MESSAGE_BYTES, value: "{{ int . }}"}
+  {{- end }}
+  {{- end }}
   {{- with include "kubemq.bucket" . | trim }}{{ nindent 2 . }}{{ end }}
   {{- with .Values.tls }}
   {{- if .secretName }}
