@@ -16,8 +16,8 @@ const USAGE: &str = "usage:
   kubemq-sim run --seed N [--seconds 60] [--scene SCENE] [--plant BUG] [--trace FILE]
   kubemq-sim fixed [--seconds 30] [--scene SCENE] [--jobs CORES] [--failures 1]
   kubemq-sim sweep [--minutes 3] [--from N] [--count N] [--seconds 30] [--scene SCENE] [--jobs 1] [--failures 1]
-SCENE is nodes, raft, operators, management, rules, jobs, kafka, bindings, streams, transactions, mirrors, disks
-or buckets";
+SCENE is nodes, raft, operators, management, rules, jobs, kafka, bindings, streams, transactions, mirrors, disks,
+buckets or amqp";
 
 struct Arguments {
     command: String,
@@ -149,6 +149,7 @@ fn sweep(arguments: &Arguments) -> anyhow::Result<bool> {
             0 if seed % 8 == 4 => Scenario::Kafka,
             2 if seed % 16 == 10 => Scenario::Streams,
             0 if seed % 16 == 8 => Scenario::Disks,
+            0 if seed % 32 == 16 => Scenario::Amqp,
             _ => Scenario::Nodes,
         });
         Seed { scenario, seed }

@@ -4,7 +4,9 @@ use std::fmt;
 
 use crate::excuses::Excuses;
 use crate::faults::FaultPlan;
-use crate::nodes_scenario::{bindings, disks, kafka, management, mirrors, operators, rules, streams, transactions};
+use crate::nodes_scenario::{
+    amqp, bindings, disks, kafka, management, mirrors, operators, rules, streams, transactions,
+};
 use crate::world::Failure;
 
 /// A bug that is planted on purpose, to check that the simulation detects it.
@@ -63,6 +65,14 @@ pub enum PlantedBug {
     IgnoredBackups,
     /// A restored node takes the bucket while the original cluster runs.
     SecondOwner,
+    /// An AMQP message is published again without its sender's knowledge.
+    RepeatedPublish,
+    /// No AMQP delivery is marked as redelivered.
+    UnmarkedRedelivery,
+    /// A rejected AMQP message is dropped instead of dead-lettered.
+    DroppedDeadLetter,
+    /// A new AMQP queue has a binding of an earlier queue of the same name.
+    InheritedBinding,
     /// One of the [bugs](rules::planted_bugs) that the workloads of the scenes `rules` and `jobs` plant.
     Named(&'static str),
 }
@@ -98,6 +108,10 @@ impl PlantedBug {
             Self::UnreadUpload,
             Self::IgnoredBackups,
             Self::SecondOwner,
+            Self::RepeatedPublish,
+            Self::UnmarkedRedelivery,
+            Self::DroppedDeadLetter,
+            Self::InheritedBinding,
         ];
         let named = [Scenario::Rules, Scenario::Jobs]
             .into_iter()
@@ -136,6 +150,10 @@ impl fmt::Display for PlantedBug {
             Self::UnreadUpload => "unread-upload",
             Self::IgnoredBackups => "ignored-backups",
             Self::SecondOwner => "second-owner",
+            Self::RepeatedPublish => "repeated-publish",
+            Self::UnmarkedRedelivery => "unmarked-redelivery",
+            Self::DroppedDeadLetter => "dropped-dead-letter",
+            Self::InheritedBinding => "inherited-binding",
             Self::Named(name) => name,
         })
     }
@@ -171,6 +189,8 @@ pub enum Scenario {
     Disks,
     /// Whole nodes that offload topics and keep backups in a bucket that fails.
     Buckets,
+    /// Whole nodes, with AMQP connections that publish, consume, dead-letter and own exclusive queues.
+    Amqp,
 }
 
 impl Scenario {
@@ -191,6 +211,7 @@ impl Scenario {
             Self::Mirrors,
             Self::Disks,
             Self::Buckets,
+            Self::Amqp,
         ]
         .into_iter()
         .find(|scenario| scenario.to_string() == name)
@@ -213,6 +234,7 @@ impl fmt::Display for Scenario {
             Self::Mirrors => "mirrors",
             Self::Disks => "disks",
             Self::Buckets => "buckets",
+            Self::Amqp => "amqp",
         })
     }
 }
@@ -253,6 +275,7 @@ impl RunConfig {
             Scenario::Streams | Scenario::Transactions | Scenario::Mirrors | Scenario::Buckets => {
                 streams::fault_plan(self.seed, self.seconds)
             }
+            Scenario::Amqp => amqp::fault_plan(self.seed, self.seconds),
             Scenario::Disks => disks::fault_plan(self.seed, self.seconds),
             Scenario::Bindings => bindings::fault_plan(self.seed, self.seconds),
         })
@@ -307,6 +330,7 @@ pub fn run(config: &RunConfig) -> RunReport {
         Scenario::Streams => streams::run(config),
         Scenario::Transactions => transactions::run(config),
         Scenario::Mirrors => mirrors::run(config),
+        Scenario::Amqp => amqp::run(config),
         Scenario::Disks => disks::run(config),
         Scenario::Buckets => streams::buckets::run(config),
     };

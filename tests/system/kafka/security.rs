@@ -221,19 +221,24 @@ async fn without_tokens_any_password_works_and_the_user_is_the_client() {
     assert_eq!(logged_in(&server, plain("shop", "anything")).await.try_create(new_topic("orders", 1)).await, 0);
 }
 
-async fn connect_with_tls(server: &Server, files: &SecurityFiles, client: Option<&str>) -> Connection {
+/// Returns what a client needs to trust these files, with the certificate of `client` if given.
+pub(crate) fn tls_config(files: &SecurityFiles, client: Option<&str>) -> ClientConfig {
     let certificate = |name: &str| CertificateDer::from_pem_slice(files.read(name).as_bytes()).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(certificate("ca.pem")).unwrap();
     let config = ClientConfig::builder_with_provider(Arc::new(kubemq_listener::tls::crypto_provider()));
     let config = config.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
-    let config = match client {
+    match client {
         None => config.with_no_client_auth(),
         Some(client) => {
             let key = PrivateKeyDer::from_pem_slice(files.read(&format!("{client}.key")).as_bytes()).unwrap();
             config.with_client_auth_cert(vec![certificate(&format!("{client}.pem"))], key).unwrap()
         }
-    };
+    }
+}
+
+async fn connect_with_tls(server: &Server, files: &SecurityFiles, client: Option<&str>) -> Connection {
+    let config = tls_config(files, client);
     let socket = connect_socket(&address(server)).await;
     Connection::over(
         TlsConnector::from(Arc::new(config)).connect("localhost".try_into().unwrap(), socket).await.unwrap(),

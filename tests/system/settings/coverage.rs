@@ -7,6 +7,10 @@ use super::start;
 
 /// The settings whose effect a system test outside this folder sees.
 const TESTED_ELSEWHERE: &[(&str, &str)] = &[
+    ("amqp.enable", "the_port_is_off_until_it_is_enabled"),
+    ("amqp.maxMessageBytes", "a_message_may_have_the_configured_size"),
+    ("amqp.port", "the_port_is_off_until_it_is_enabled"),
+    ("amqp.virtualHosts", "a_virtual_host_is_a_prefix_of_names"),
     ("api.hosts", "foreign_hosts_and_origins_are_rejected_on_every_port"),
     ("authentication.adminPassword", "users_are_managed_with_the_command_line"),
     ("authentication.users", "users_are_managed_with_the_command_line"),

@@ -5,6 +5,7 @@
 //! [`oracle`](crate::oracle), which tracks where each message may be, or to the [event oracle](crate::stored_events),
 //! which tracks the sequence of each event.
 
+pub mod amqp;
 mod batches;
 pub mod bindings;
 #[cfg(test)]
@@ -43,12 +44,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
+use kubemq_access::port::Port as _;
 use kubemq_maintenance::DEFAULT_PACK_AFTER;
 use kubemq_management::Management;
 use kubemq_node::membership::{Membership, Verdict};
 use kubemq_node::{Formation, Node, NodeResources, Options, StartError};
 use kubemq_policy::routing::Routing;
 use kubemq_policy::rules::Rule;
+use kubemq_port_amqp::AmqpPort;
 use kubemq_port_kafka::{Kafka, KafkaSession};
 use kubemq_proto::validate::QueueLimits;
 use kubemq_raft::network::{Call, PeerFrame, Replies, StreamKind};
@@ -129,6 +132,7 @@ pub(crate) struct Running {
     node: Arc<Node>,
     management: Management,
     kafka: Kafka,
+    amqp: Option<Arc<kubemq_port_amqp::Server>>,
     runtime: Runtime,
     /// Set once the node has concluded that it cannot continue on its data directory.
     verdict: Arc<OnceLock<Verdict>>,
@@ -158,6 +162,8 @@ struct Nodes {
     reserve_bytes: u64,
     /// Where the nodes offload events and keep backups.
     bucket: Option<BucketSetup>,
+    /// Whether the nodes have the AMQP port.
+    serves_amqp: bool,
     /// How the operator starts each node. A node without an entry is bootstrapped with fixed ids.
     launches: Mutex<BTreeMap<usize, Launch>>,
 }
@@ -170,6 +176,7 @@ impl Nodes {
             pack_after: DEFAULT_PACK_AFTER,
             reserve_bytes: 0,
             bucket: None,
+            serves_amqp: false,
             launches: Mutex::default(),
         }
     }
@@ -200,6 +207,7 @@ impl Program for Nodes {
         let pack_after = Some(self.pack_after);
         let reserve_bytes = self.reserve_bytes;
         let bucket = self.bucket.clone();
+        let amqp = self.serves_amqp.then(|| AmqpPort::new(None));
         Box::pin(async move {
             let (node, joins) = (boot.node, boot.joins);
             let member = |node| (node as u64, Member { address: address(node) });
@@ -239,7 +247,7 @@ impl Program for Nodes {
             let Boot { runtime, disk, .. } = boot;
             let index = IndexWriter::start(|| Ok((MemoryIndex::new(), OpenOutcome::Fresh)), &runtime);
             let interfaces = NodeResources { runtime: runtime.clone(), disk: Arc::new(disk), peers, index };
-            let node = start_node(options, management, interfaces).await;
+            let node = start_node(options, management, amqp.as_ref(), interfaces).await;
             let (node, management, kafka) = node.map_err(|error| kubemq_runtime::chain(&error).to_string())?;
             let verdict = Arc::new(OnceLock::new());
             if let Some(membership) = node.membership().cloned() {
@@ -247,7 +255,8 @@ impl Program for Nodes {
                 let supervising = async move { verdict.set(membership.supervise().await).is_ok() };
                 drop(runtime.tasks.spawn("membership", OnFailure::StopNode, supervising));
             }
-            Ok(Running { node: Arc::new(node), management, kafka, runtime, verdict })
+            let amqp = amqp.and_then(|port| amqp::server(&port, &runtime));
+            Ok(Running { node: Arc::new(node), management, kafka, amqp, runtime, verdict })
         })
     }
 
@@ -281,11 +290,15 @@ impl Program for Nodes {
 async fn start_node(
     options: Options,
     management: kubemq_management::Options,
+    amqp: Option<&AmqpPort>,
     resources: NodeResources,
 ) -> Result<(Node, Management, Kafka), StartError> {
     let mut node = Node::open_with(kubemq_raft::start_on::<SimRuntime>, options, resources).await?;
     kubemq_port_kubemq::api::attach(&mut node);
     let kafka = Kafka::attach(&mut node);
+    if let Some(amqp) = amqp {
+        amqp.attach(&mut node);
+    }
     let (node, management) = Management::start(node, management).await?;
 
     Ok((node, management, kafka))

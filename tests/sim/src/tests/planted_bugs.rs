@@ -92,6 +92,21 @@ fn repeated_batches_and_undone_commits_are_detected() {
 }
 
 #[test]
+fn a_break_of_each_amqp_invariant_is_detected() {
+    for (planted_bug, words) in [
+        (PlantedBug::EarlyReceipt, "was confirmed, and is lost"),
+        (PlantedBug::RepeatedPublish, "is stored twice or out of order"),
+        (PlantedBug::EarlyResponse, "after its ack was committed"),
+        (PlantedBug::UnmarkedRedelivery, "is not marked as redelivered"),
+        (PlantedBug::DroppedDeadLetter, "was never acknowledged, and is in no queue"),
+        (PlantedBug::InheritedBinding, "of an earlier queue"),
+    ] {
+        let (seed, reason) = first_failure(planted_bug, Scenario::Amqp, 5, 5).unwrap();
+        assert!(reason.contains(words), "{planted_bug}, {seed}: {reason}");
+    }
+}
+
+#[test]
 fn a_dead_letter_in_a_partial_outage_is_detected() {
     let config =
         |seed| RunConfig { planted_bug: PlantedBug::BlamedOutage, ..RunConfig::new(Scenario::Bindings, seed, 30) };

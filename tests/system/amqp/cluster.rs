@@ -1,0 +1,184 @@
+//! Guarantee: to an AMQP client, three nodes behave like one.
+
+use std::collections::BTreeSet;
+
+use kubemq_amqp_client::protocol::BasicConsume;
+use kubemq_amqp_client::{Connection, Properties, Table, table};
+use kubemq_tests::cluster::{Cluster, NAMES};
+use kubemq_tests::wait::WAIT_TIMEOUT;
+use kubemq_tests::{Options, wait_until};
+
+use super::{
+    ACCESS_REFUSED, CONNECTION_FORCED, RESOURCE_LOCKED, close_code, code, connect, drain, exists, next,
+    wait_until_deleted, with_amqp,
+};
+
+/// Returns a cluster, and the indexes of its leader and its two followers.
+async fn start() -> (Cluster, [usize; 3]) {
+    let cluster = Cluster::start_with(&with_amqp(Options::default())).await;
+    cluster.wait_until_healthy().await;
+    let leader = cluster.leader().await;
+
+    (cluster, [0, 1, 2].map(|offset| (leader + offset) % 3))
+}
+
+/// Sends numbered messages to the queue `sent`, without waiting for their confirms.
+async fn send_burst(amqp: &mut Connection, numbers: std::ops::Range<usize>) {
+    for number in numbers {
+        amqp.put_message("", "sent", &Properties::default(), number.to_string().as_bytes());
+    }
+    amqp.flush().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_change_of_leader_keeps_connections_consumers_and_tags_until_the_majority_is_lost() {
+    let (mut cluster, [leader, follower, other]) = start().await;
+    let mut sender = connect(&cluster.nodes[follower]).await;
+    let mut worker = connect(&cluster.nodes[follower]).await;
+    sender.declare("sent", Table::default()).await.unwrap();
+    worker.declare_exclusive("work").await.unwrap();
+    worker.consume("work").await.unwrap();
+    sender.publish("", "work", "held").await.unwrap();
+    let held = worker.delivery().await.unwrap();
+
+    send_burst(&mut sender, 0..100).await;
+    cluster.nodes[leader].manage(&["cluster", "transfer", NAMES[other]]).await;
+    send_burst(&mut sender, 100..200).await;
+    cluster.nodes[other].kill();
+    send_burst(&mut sender, 200..300).await;
+    sender.synchronize().await.unwrap();
+    assert_eq!(sender.confirms, [true; 301]);
+
+    sender.publish("", "work", "later").await.unwrap();
+    let later = worker.delivery().await.unwrap();
+    assert_eq!((later.text().as_str(), later.tag, &later.consumer), ("later", 2, &held.consumer));
+    worker.put_ack(&held);
+    worker.put_ack(&later);
+    worker.synchronize().await.unwrap();
+    cluster.nodes[follower].wait_for_queue("work", &[]).await;
+
+    sender.consume("sent").await.unwrap();
+    for number in 0..300 {
+        assert_eq!(sender.delivery().await.unwrap().text(), number.to_string());
+    }
+
+    cluster.nodes[leader].kill();
+    let unknown = sender.put_message("", "sent", &Properties::default(), b"without a majority");
+    assert_eq!(code(sender.confirm(unknown).await), CONNECTION_FORCED);
+    assert_eq!(close_code(&mut worker).await, CONNECTION_FORCED);
+}
+
+// rabbitmq/rabbitmq-server#9798
+#[tokio::test]
+async fn a_killed_nodes_messages_return_and_its_late_sweep_spares_a_redeclared_queue() {
+    let (mut cluster, [leader, killed, other]) = start().await;
+    let mut before = connect(&cluster.nodes[killed]).await;
+    before.declare_exclusive("redeclared").await.unwrap();
+    before.declare_exclusive("abandoned").await.unwrap();
+    before.declare("work", Table::default()).await.unwrap();
+    before.publish("", "work", "held").await.unwrap();
+    assert!(!next(&mut before, "work").await.redelivered);
+
+    let mut after = connect(&cluster.nodes[other]).await;
+    assert_eq!(code(after.declare_exclusive("redeclared").await), RESOURCE_LOCKED);
+    cluster.nodes[killed].kill();
+    after.declare_exclusive("redeclared").await.unwrap();
+    after.publish("", "redeclared", "kept").await.unwrap();
+
+    let returned = next(&mut after, "work").await;
+    assert_eq!((returned.text().as_str(), returned.redelivered), ("held", true));
+
+    wait_until_deleted(&cluster.nodes[leader], "abandoned").await;
+    cluster.nodes[killed].restart().await;
+    assert_eq!(drain(&mut after, "redeclared").await, ["kept"]);
+}
+
+// nameko/nameko#359
+#[tokio::test]
+async fn exclusive_queues_end_with_their_connection_when_a_node_is_cut_off() {
+    let (cluster, [leader, silent, _]) = start().await;
+    let mut amqp = connect(&cluster.nodes[silent]).await;
+    amqp.declare_exclusive("replies").await.unwrap();
+    assert!(exists(&cluster.nodes[leader], "replies").await);
+
+    cluster.nodes[silent].freeze_during(wait_until_deleted(&cluster.nodes[leader], "replies")).await;
+    assert_eq!(close_code(&mut amqp).await, CONNECTION_FORCED);
+
+    cluster.wait_until_healthy().await;
+    cluster.nodes[silent].wait_until_in_service().await;
+    connect(&cluster.nodes[silent]).await.declare_exclusive("replies").await.unwrap();
+}
+
+#[tokio::test]
+async fn single_active_and_exclusive_consumers_hold_across_nodes() {
+    let (cluster, [leader, follower, other]) = start().await;
+    let mut sender = connect(&cluster.nodes[leader]).await;
+    let mut first = connect(&cluster.nodes[follower]).await;
+    let mut second = connect(&cluster.nodes[other]).await;
+
+    sender.declare("alone", Table::default()).await.unwrap();
+    let exclusively = || BasicConsume { queue: "alone".into(), exclusive: true, ..Default::default() };
+    first.call(exclusively()).await.unwrap();
+    assert_eq!(code(second.consume("alone").await), ACCESS_REFUSED);
+    assert_eq!(code(sender.call(exclusively()).await), ACCESS_REFUSED);
+
+    sender.declare("single", table! { "x-single-active-consumer": true }).await.unwrap();
+    first.prefetch(2).await.unwrap();
+    first.consume("single").await.unwrap();
+    second.consume("single").await.unwrap();
+    for body in ["1", "2", "3", "4"] {
+        sender.publish("", "single", body).await.unwrap();
+    }
+
+    let done = first.delivery().await.unwrap();
+    first.put_ack(&done);
+    for expected in ["2", "3"] {
+        assert_eq!(first.delivery().await.unwrap().text(), expected);
+    }
+    let counts = second.inspect("single").await.unwrap();
+    assert_eq!((counts.message_count, counts.consumer_count, second.deliveries.len()), (1, 2, 0));
+
+    first.close().await.unwrap();
+    for expected in [("2", true), ("3", true), ("4", false)] {
+        let delivery = second.delivery().await.unwrap();
+        assert_eq!((delivery.text().as_str(), delivery.redelivered), expected);
+    }
+    second.call(exclusively()).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_rolling_restart_waits_for_held_messages_and_closes_with_320() {
+    let (mut cluster, nodes) = start().await;
+    let mut amqp = connect(&cluster.nodes[0]).await;
+    amqp.declare("work", Table::default()).await.unwrap();
+    for body in ["1", "2", "3", "4"] {
+        amqp.publish("", "work", body).await.unwrap();
+    }
+    amqp.close().await.unwrap();
+
+    let mut done = BTreeSet::new();
+    for node in nodes {
+        let node = &mut cluster.nodes[node];
+        let mut idle = connect(node).await;
+        let mut worker = connect(node).await;
+        worker.prefetch(1).await.unwrap();
+        worker.consume("work").await.unwrap();
+        let held = worker.delivery().await.unwrap();
+
+        node.terminate();
+        assert_eq!(close_code(&mut idle).await, CONNECTION_FORCED);
+        node.wait_for_log("waiting for consumers to settle").await;
+        worker.put_ack(&held);
+        assert_eq!(close_code(&mut worker).await, CONNECTION_FORCED);
+        assert!(done.insert(held.text()) && worker.deliveries.is_empty());
+
+        drop((idle, worker));
+        assert!(node.wait_exit(WAIT_TIMEOUT).await.success());
+        node.restart().await;
+        cluster.wait_until_healthy().await;
+    }
+
+    let mut amqp = connect(&cluster.nodes[0]).await;
+    let remaining = async || Some(drain(&mut amqp, "work").await).filter(|bodies| !bodies.is_empty());
+    assert_eq!(wait_until("the last message", WAIT_TIMEOUT, remaining).await, ["4"]);
+}
