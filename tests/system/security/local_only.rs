@@ -23,7 +23,8 @@ echo 'bindings:
     target: {kind: kubemq.queue, properties: {channel: payroll}}' > bindings.yaml
 fetch() { there curl --silent --noproxy '*' --max-time 30 --write-out ' status %{http_code}' "$@" || true; }
 start() {
-    "$0" server --bindings bindings.yaml --set store.segmentSize=2MiB --set kafka.enable=true "$@" > ready 2> log &
+    "$0" server --bindings bindings.yaml --set store.segmentSize=2MiB --set kafka.enable=true \
+        --set amqp.enable=true "$@" > ready 2> log &
     server=$!
     until curl --silent --fail --noproxy '*' 127.0.0.1:8083 --data salary > /dev/null; do kill -0 $server; sleep 0.05; done
 }
@@ -38,12 +39,20 @@ kafka() {
         printf "\0\0\0\16\0\3\0\1\0\0\0\1\0\0\377\377\377\377\0\0\0\1\0" >&3
         cat <&3'
 }
+# AMQP's header, start-ok, tune-ok, and the opening of a virtual host that does not exist.
+amqp() {
+    there bash -c 'exec 3<> /dev/tcp/192.0.2.1/5672
+        printf "AMQP\0\0\11\1\1\0\0\0\0\0\27\0\12\0\13\0\0\0\0\5PLAIN\0\0\0\4\0g\0g\0\316" >&3
+        printf "\1\0\0\0\0\0\14\0\12\0\37\0\0\0\0\0\0\0\0\316\1\0\0\0\0\0\10\0\12\0\50\1v\0\0\316" >&3
+        cat <&3'
+}
 report grpc there "$0" queues peek payroll --raw --address 192.0.2.1:50000 &
 report rest fetch 192.0.2.1:9090/queue/info &
 report management fetch 192.0.2.1:8080/api/v1/channels &
 report dashboard fetch broker.example:8080 --connect-to ::192.0.2.1:8080 --output /dev/null &
 report probe fetch 192.0.2.1:8080/ready &
 report kafka kafka &
+report amqp amqp &
 report webhook fetch 192.0.2.1:8083 --data salary &
 wait $(jobs -p | grep -vx -e $far -e $server)
 "#;
@@ -75,7 +84,7 @@ fn another_machine_gets_only_advice_from_every_port() {
         echo "own address: $("$0" queues peek payroll --raw --address 192.0.2.1:50000)"
         echo "rebinding: $(curl --silent --noproxy '*' --header 'Host: page.example' 127.0.0.1:9090/queue/info)""#);
 
-    for port in ["grpc", "rest", "management", "probe", "kafka"] {
+    for port in ["grpc", "rest", "management", "probe", "kafka", "amqp"] {
         assert_reported(&printed, port, ADVICE);
     }
     assert_reported(&printed, "dashboard", "status 403");
@@ -93,6 +102,7 @@ fn another_machine_is_served_once_the_addresses_are_set() {
         assert_reported(&printed, "grpc", "salary");
         assert_reported(&printed, "management", "payroll");
         assert_reported(&printed, "kafka", "192.0.2.1");
+        assert_reported(&printed, "amqp", "vhost v not found");
         for port in ["rest", "dashboard", "probe", "webhook"] {
             assert_reported(&printed, port, "status 200");
         }

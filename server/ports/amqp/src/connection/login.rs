@@ -54,6 +54,10 @@ impl Login {
         let login = Self { user, info: info.clone() };
         match login.admit(server, &secret).await {
             Ok(session) => Ok((login, session)),
+            // A reply text has no room for more than the advice.
+            Err(Rejection::AuthenticationFailed(advice)) if info.is_rejected_as_remote => {
+                Err(Code::AccessRefused.because(advice))
+            }
             Err(rejection) if is_final(&rejection) => Err(refused(&mechanism, rejection)),
             Err(rejection @ Rejection::QuotaExceeded { .. }) => Err(Code::NotAllowed.because(rejection)),
             Err(rejection) => Err(Code::ConnectionForced.because(rejection)),
