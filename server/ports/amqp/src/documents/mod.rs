@@ -128,3 +128,6 @@ fn take_table(from: &mut Bytes) -> Result<kubemq_proto::amqp::Table, Unreadable>
 fn take_flag(from: &mut Bytes) -> Result<bool, Unreadable> {
     Ok(from.try_get_u8()? != 0)
 }
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -149,3 +149,6 @@ fn delay(headers: Option<&Table>) -> Duration {
 
     Duration::from_millis(millis.unwrap_or(0).clamp(0, MAX_DELAY_MILLIS).unsigned_abs())
 }
+
+#[cfg(test)]
+mod tests;
