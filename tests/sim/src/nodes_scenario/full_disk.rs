@@ -89,7 +89,8 @@ fn run<T: Send + 'static, F: Future<Output = T> + Send>(
         let index = IndexWriter::start(|| Ok((MemoryIndex::new(), OpenOutcome::Fresh)), &runtime);
         let resources =
             NodeResources { runtime: runtime.clone(), disk: Arc::new(shared), peers: Arc::new(NoPeers), index };
-        let (node, ..) = super::start_node(options, kubemq_management::Options::default(), resources).await.unwrap();
+        let (node, ..) =
+            super::start_node(options, kubemq_management::Options::default(), None, resources).await.unwrap();
         other.lock().calls = 0;
         script(Fixture { node, runtime, disk, other }).await
     });

@@ -6,7 +6,7 @@ use kubemq_amqp_client::protocol::Method;
 use kubemq_amqp_client::{Connection, Delivery, Error, Properties};
 
 use super::model::{Id, body, id_of};
-use super::{AmqpClient, ORDERS, WORK};
+use super::{AmqpClient, COPIES, ORDERS, WORK};
 use crate::run::PlantedBug;
 
 impl AmqpClient {
@@ -37,8 +37,9 @@ impl AmqpClient {
                 let body = body((channel, published), self.client.below(600));
                 connection.put_message(ORDERS, "", &Properties::default(), body.as_bytes());
                 if self.has_bug(PlantedBug::RepeatedPublish) {
-                    connection.put_unconfirmed("", super::COPIES[0], &Properties::default(), body.as_bytes());
-                    return connection.flush().await;
+                    connection.put_message("", COPIES[0], &Properties::default(), body.as_bytes());
+                    self.client.sleep_up_to(1_000).await;
+                    return connection.close().await;
                 }
                 published += 1;
             }
