@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kubemq_broker::{Channel, ChannelId, Feature, Kind, Name, Operation, OperationError, Outcome, State, Totals};
-use kubemq_formats::names::is_return_queue;
+use kubemq_formats::names::{is_forward_queue, is_return_queue};
 use kubemq_policy::access::Action;
 use kubemq_proto::validate::has_empty_token;
 use kubemq_replica::{ClusterClock, Leadership, Proposer, Replica, StateReader, Unavailable};
@@ -390,7 +390,7 @@ fn pattern_of(kind: Kind) -> Option<Pattern> {
 
 /// Also accepts the name of a return queue, which clients cannot create but which outlives its binding.
 fn deletable_name(kind: Kind, name: &str) -> Result<Name, Error> {
-    if kind == Kind::Queue && is_return_queue(name) {
+    if kind == Kind::Queue && (is_return_queue(name) || is_forward_queue(name)) {
         validate::queue_name(name)?;
         return Name::new(name).map_err(|_| Error::QueueName);
     }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kubemq_amqp_client::protocol::BasicConsume;
-use kubemq_amqp_client::{Connection, Properties, Table, table};
+use kubemq_amqp_client::protocol::{BasicConsume, ExchangeDeclare, QueueDeclare};
+use kubemq_amqp_client::{Connection, Properties, Table, field, table};
 use kubemq_tests::cluster::{Cluster, NAMES};
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Options, wait_until};
@@ -181,4 +181,55 @@ async fn a_rolling_restart_waits_for_held_messages_and_closes_with_320() {
     let mut amqp = connect(&cluster.nodes[0]).await;
     let remaining = async || Some(drain(&mut amqp, "work").await).filter(|bodies| !bodies.is_empty());
     assert_eq!(wait_until("the last message", WAIT_TIMEOUT, remaining).await, ["4"]);
+}
+
+#[tokio::test]
+async fn what_is_declared_again_after_a_kill_is_not_auto_deleted_with_the_old_consumer() {
+    let (mut cluster, [leader, killed, other]) = start().await;
+    let exchange =
+        ExchangeDeclare { exchange: field("x"), kind: field("fanout"), auto_delete: true, ..Default::default() };
+    let queue = QueueDeclare { queue: field("q"), auto_delete: true, ..Default::default() };
+
+    let mut before = connect(&cluster.nodes[killed]).await;
+    before.call(exchange.clone()).await.unwrap();
+    before.declare_exclusive("bound").await.unwrap();
+    before.bind("bound", "x", "").await.unwrap();
+    before.call(queue.clone()).await.unwrap();
+    before.consume("q").await.unwrap();
+    before.declare_exclusive("abandoned").await.unwrap();
+
+    let mut subscriber = connect(&cluster.nodes[other]).await;
+    let mut sender = connect(&cluster.nodes[other]).await;
+    cluster.nodes[killed].kill();
+    let send = async {
+        sender.call(queue).await.unwrap();
+        sender.publish("", "q", "kept").await.unwrap();
+    };
+    tokio::join!(Box::pin(subscriber.call(exchange)), Box::pin(send)).0.unwrap();
+
+    wait_until_deleted(&cluster.nodes[leader], "abandoned").await;
+    subscriber.declare_exclusive("bound").await.unwrap();
+    subscriber.bind("bound", "x", "").await.unwrap();
+    assert_eq!(drain(&mut sender, "q").await, ["kept"]);
+}
+
+#[tokio::test]
+async fn messages_leave_a_queue_with_a_ttl_in_order_although_the_leader_changes() {
+    let (mut cluster, [leader, follower, _]) = start().await;
+    let mut amqp = connect(&cluster.nodes[follower]).await;
+    let arguments = table! { "x-message-ttl": 3000, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "due" };
+    amqp.declare("due", Table::default()).await.unwrap();
+    amqp.declare("wait", arguments).await.unwrap();
+
+    let bodies: Vec<String> = (0..20).map(|number| number.to_string()).collect();
+    for (index, body) in bodies.iter().enumerate() {
+        if index == bodies.len() / 2 {
+            cluster.nodes[leader].kill();
+        }
+        amqp.publish("", "wait", body).await.unwrap();
+    }
+
+    for body in bodies {
+        assert_eq!(next(&mut amqp, "due").await.text(), body);
+    }
 }

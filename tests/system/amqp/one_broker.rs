@@ -267,3 +267,56 @@ async fn a_virtual_host_is_a_prefix_of_names() {
     assert_eq!(drain(&mut shop, "orders").await, ["of shop"]);
     assert_eq!(drain(&mut root, "orders").await, ["of root"]);
 }
+
+#[tokio::test]
+async fn dead_letters_wait_until_their_target_and_its_quota_have_room() {
+    let (server, mut amqp) = connected().await;
+    server.manage(&["quotas", "set", "small", "channels=limited", "maxBytes=5000"]).await;
+    let targets =
+        [("short", table! { "x-max-length": 1, "x-overflow": "reject-publish" }), ("limited", Table::default())];
+
+    for (target, arguments) in targets {
+        let source = format!("to-{target}");
+        let forwarding =
+            table! { "x-message-ttl": 1, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": target };
+        amqp.declare(target, arguments).await.unwrap();
+        amqp.declare(&source, forwarding).await.unwrap();
+        for digit in ["1", "2"] {
+            amqp.publish("", &source, &digit.repeat(3000)).await.unwrap();
+        }
+
+        let first = next(&mut amqp, target).await;
+        server.wait_for_log(&format!("{source}..forward")).await;
+        assert_eq!(amqp.inspect(target).await.unwrap().message_count, 0);
+
+        amqp.put_ack(&first);
+        assert_eq!([first.body[0], next(&mut amqp, target).await.body[0]], *b"12");
+    }
+}
+
+#[tokio::test]
+async fn a_single_active_consumer_of_a_backup_does_not_block_a_cluster_on_hold() {
+    let (server, mut amqp) = connected().await;
+    amqp.declare("q", table! { "x-single-active-consumer": true }).await.unwrap();
+    amqp.publish("", "q", "kept").await.unwrap();
+    amqp.consume("q").await.unwrap();
+
+    let backup = server.data().with_extension("backup").display().to_string();
+    server.manage(&["backup", "save", &backup]).await;
+    let mut restored = Server::prepare(with_amqp(Options::default()));
+    printed(&kubemq(&["backup", "restore", &backup, "--data", restored.data().to_str().unwrap()]).await, 0);
+    restored.restart().await;
+
+    let mut amqp = connect(&restored).await;
+    amqp.consume("q").await.unwrap();
+    assert_eq!(amqp.delivery().await.unwrap().text(), "kept");
+}
+
+#[tokio::test]
+async fn a_team_with_a_dead_letter_exchange_can_be_removed() {
+    let (server, mut amqp) = connected().await;
+    amqp.declare("shop.work", table! { "x-dead-letter-exchange": "amq.fanout" }).await.unwrap();
+
+    server.manage(&["teams", "remove", "shop", "--yes"]).await;
+    assert_eq!(code(amqp.inspect("shop.work").await), NOT_FOUND);
+}

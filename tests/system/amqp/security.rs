@@ -237,3 +237,18 @@ async fn tls_and_client_certificates_are_required_as_on_the_other_ports() {
     amqp.publish("", "orders", &large).await.unwrap();
     assert!(drain(&mut amqp, "orders").await == [large]);
 }
+
+#[tokio::test]
+async fn a_user_creates_no_queue_in_the_virtual_host_of_another_team() {
+    let mut options = with_amqp(with_users());
+    options.set(&["amqp.virtualHosts=shop,bank"]);
+    let server = Server::start_with(options).await;
+    user_with(&server, "clerk", &["shop.orders"], &["send"]).await;
+    let enter = async |host| log_in(&server, Login { user: "clerk", secret: PASSWORD, host, ..Login::default() }).await;
+
+    assert_eq!(code(enter("bank").await), NOT_ALLOWED);
+
+    let mut amqp = enter("shop").await.unwrap();
+    amqp.declare_exclusive("").await.unwrap();
+    assert_eq!(code(amqp.declare("", Table::default()).await), ACCESS_REFUSED);
+}

@@ -28,7 +28,8 @@ pub struct RouteHeader {
     pub delay_ms: u64,
     /// The TTL that is read with the body. A queue in which the message has another one indexes it individually.
     pub expiration_ms: u64,
-    /// Whether the message comes from another queue, so that no quota rejects it.
+    /// Whether the message comes from another queue. A full target then rejects the whole route, so that it stays there.
+    /// Only the quotas that `died_in` is not under can reject it, and none if there is no such queue.
     pub is_returned: bool,
     /// The queue that it died in, for the queues that store it as a dead letter.
     pub died_in: Option<Arc<str>>,

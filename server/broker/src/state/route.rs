@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use super::publish::Incoming;
 use super::{ApplyContext, State};
+use crate::channel::Channel;
 use crate::effect::{OperationError, Outcome};
 use crate::levels::Feature;
 use crate::name::Kind;
 use crate::operation::{Operation, RouteHeader, Target};
 use crate::quota::QuotaUsage;
-use crate::quota_table::Growth;
+use crate::quota_table::{Growth, QuotaSet};
 use crate::reference::Reference;
 
 /// A decoded [`Operation::Route`], with the size of the message in its place.
@@ -63,15 +64,24 @@ impl Route {
 
         match message.check_options(state, Some(queue), time) {
             Ok(None) => {
-                let bytes = message.quota_bytes(state, Some(target.queue)).filter(|_| !self.header.is_returned);
-                Verdict::Store(
-                    bytes.map(|bytes| Growth { quotas: queue.quotas(), added: QuotaUsage { bytes, channels: 0 } }),
-                )
+                let bytes = message.quota_bytes(state, Some(target.queue));
+                let quotas = queue.quotas().without(self.exempt_quotas(state, queue));
+                Verdict::Store(bytes.map(|bytes| Growth { quotas, added: QuotaUsage { bytes, channels: 0 } }))
             }
             Ok(Some(_)) => Verdict::Duplicate,
             // The level of routes has all options, so only a bound can reject the message.
             Err(_) => Verdict::Full,
         }
+    }
+
+    /// A returned message already counts against the quotas of its origin. If they rejected it, it could never leave.
+    fn exempt_quotas(&self, state: &State, target: &Channel) -> QuotaSet {
+        if !self.header.is_returned {
+            return QuotaSet::default();
+        }
+
+        let origin = self.header.died_in.as_ref().and_then(|name| state.channel(Kind::Queue, name));
+        origin.unwrap_or(target).quotas()
     }
 
     /// Returns what the copies add to the quotas that may reject them.
@@ -92,6 +102,11 @@ pub(super) fn run(
     let route = Route::of(state, operation)?;
     if !state.quotas.is_empty() {
         state.quotas.check(&route.growths(state, context.time).collect::<Vec<Growth>>())?;
+    }
+
+    let is_full = |target: &Target| matches!(route.judge(state, target, context.time), Verdict::Full);
+    if route.header.is_returned && route.targets.iter().any(is_full) {
+        return Err(OperationError::QueueFull);
     }
 
     let mut stored = 0;

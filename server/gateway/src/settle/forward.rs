@@ -28,7 +28,7 @@ impl Held {
             return Err(error);
         }
 
-        let route = arrivals.forwarding(routed, death)?;
+        let route = arrivals.forwarding(self.channel(), routed, death)?;
         Ok(self.ack_with(sequence, route))
     }
 }

@@ -14,7 +14,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use kubemq_broker::Kind;
+use kubemq_broker::{Kind, wildcard};
 use kubemq_runtime::sync::Notify;
 use parking_lot::{Mutex, RwLock};
 
@@ -247,7 +247,12 @@ impl Access {
 
     /// Returns whether `client` may perform `action` on at least one channel of a kind.
     pub fn allows_any(&self, client: &str, kind: Kind, action: Action) -> bool {
-        !self.is_limited() || self.has_right(client, kind, Scope::AnyChannel, action)
+        self.allows_under(client, kind, "", action)
+    }
+
+    /// Like [`Self::allows_any`], for the channels with a prefix, which is empty or ends with a dot.
+    pub fn allows_under(&self, client: &str, kind: Kind, prefix: &str, action: Action) -> bool {
+        !self.is_limited() || self.has_right(client, kind, Scope::Under(prefix), action)
     }
 
     /// Returns whether a record or a grant that spells out the name of the channel lets `client` perform `action` on
@@ -269,7 +274,7 @@ impl Access {
         let is_granted = match scope {
             Scope::Channel(channel) => user.rights.allows(kind, channel, action),
             Scope::NamedChannel(channel) => user.rights.patterns(kind, action).any(|pattern| pattern == channel),
-            Scope::AnyChannel => user.rights.patterns(kind, action).next().is_some(),
+            Scope::Under(prefix) => user.rights.patterns(kind, action).any(|it| wildcard::reaches_under(it, prefix)),
         };
         is_granted || policy_allows(name, Some(&user.groups))
     }

@@ -44,7 +44,8 @@ pub(super) enum Scope<'a> {
     Channel(&'a str),
     /// On this channel, and not through a wildcard.
     NamedChannel(&'a str),
-    AnyChannel,
+    /// On any channel with this prefix. A record of a policy has a regular expression, and so counts for every prefix.
+    Under(&'a str),
 }
 
 /// To whom a record applies.

@@ -53,6 +53,11 @@ impl VirtualHost {
         &self.name
     }
 
+    /// Returns the start of the names of its channels.
+    pub(crate) fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
     /// Returns the name of the channel behind a queue or an exchange. It may be too long for one.
     #[must_use]
     pub fn channel<'a>(&self, name: &'a [u8]) -> Cow<'a, str> {

@@ -12,6 +12,7 @@ use crate::documents::Declared;
 use crate::exception::{Code, Exception, shown};
 use crate::names::GENERATED_PREFIX;
 use crate::routing::{self, BCC, Route, Selector};
+use crate::service::Dropped;
 use crate::topology::Client;
 
 /// A message as a client publishes or receives it.
@@ -86,7 +87,7 @@ impl Client {
 
         if route.queues.is_empty() && !is_returned {
             let now = self.amqp.clock().now();
-            self.amqp.unroutable().record(&self.host, &envelope.exchange, &envelope.routing_key, now);
+            self.amqp.unroutable().record(&self.host, envelope, Dropped::NoQueue, now);
         }
         Ok(prepared)
     }

@@ -20,6 +20,9 @@ const TICK_NANOS: u64 = 20_000_000;
 /// How far ahead expiry is scheduled, in nanoseconds. The scan of the state's expiry lists finds all other messages, up
 /// to a second late.
 const HORIZON_NANOS: u64 = 70_000_000_000;
+/// The interval of that scan, and the time that it gets after each second, in nanoseconds.
+const SCAN_INTERVAL_NANOS: u64 = 1_000_000_000;
+const SCAN_MARGIN_NANOS: u64 = 300_000_000;
 /// The max number of ranges of messages whose expiry is scheduled.
 const MAX_SCHEDULED_RANGES: usize = 1 << 17;
 /// No more is withheld while this many messages wait for maintenance, because they count as in flight.
@@ -51,6 +54,10 @@ pub struct DueRemovals {
 pub(super) struct Removals {
     /// Whether this node delivers, and maintenance takes the removals.
     is_active: bool,
+    /// The messages that were stored until this time are not scheduled.
+    active_since: u64,
+    /// Whether there are any.
+    has_unscheduled: bool,
     /// Notified when there is earlier work, and when the removals stop.
     pub(super) signal: Arc<Notify>,
     pending: Vec<Removal>,
@@ -71,7 +78,12 @@ impl Removals {
             return;
         }
 
-        let tick = (at / TICK_NANOS + 1) * TICK_NANOS;
+        // They must not overtake older messages with the same TTL, which only the scan finds.
+        let last_unscheduled = self.active_since + at.saturating_sub(now);
+        let scanned = (last_unscheduled / SCAN_INTERVAL_NANOS + 1) * SCAN_INTERVAL_NANOS + SCAN_MARGIN_NANOS;
+        let earliest = if self.has_unscheduled { at.max(scanned) } else { at };
+
+        let tick = (earliest / TICK_NANOS + 1) * TICK_NANOS;
         if self.next_tick().is_none_or(|next| tick < next) {
             self.signal.notify_one();
         }
@@ -116,6 +128,8 @@ impl Core {
     pub(super) fn start_removing(&mut self) {
         let removals = &mut self.dispatch.removals;
         removals.is_active = !self.dispatch.in_flight.is_closed();
+        removals.active_since = self.state.time();
+        removals.has_unscheduled = self.state.channels(Kind::Queue).any(|queue| queue.waiting() > 0);
 
         if removals.is_active && self.dispatch.controls.rules.declared().has_ready_bounds() {
             removals.unchecked.extend(self.state.channels(Kind::Queue).filter(|it| it.waiting() > 0).map(Channel::id));

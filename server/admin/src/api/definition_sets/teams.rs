@@ -7,7 +7,7 @@ use futures_util::{StreamExt as _, stream};
 use kubemq_api::{DefinitionType, Team, TeamChannel, TeamRemovalQuery};
 use kubemq_broker::{Channel, ChannelId, Kind};
 use kubemq_connectors::circles::LocalChannels;
-use kubemq_formats::names::return_queue;
+use kubemq_formats::names::{is_forward_queue, return_queue};
 use kubemq_management::state::catch_up;
 use serde::Deserialize;
 
@@ -173,7 +173,9 @@ impl Removal {
     async fn check_no_channel_is_left(&self, call: &Call) -> Result<(), Problem> {
         catch_up(&call.gateway).await;
         let left = call.gateway.state().read_local(|state| {
-            let mut channels = state.channels_from(ChannelId(0));
+            // An empty forward queue is not listed, and ends a few seconds after its queue.
+            let is_listed = |channel: &&Channel| !is_forward_queue(channel.name()) || channel.waiting() > 0;
+            let mut channels = state.channels_from(ChannelId(0)).filter(is_listed);
             channels.find(|channel| self.prefix.has_channel(channel.name())).map(|channel| channel.name().to_string())
         });
 

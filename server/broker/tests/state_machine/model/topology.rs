@@ -52,8 +52,19 @@ impl Model {
 
         let mut routed = Self { quotas: Default::default(), ..self.clone() };
         let results: Vec<_> = targets.iter().map(|target| routed.copy_to(at, header, target, message)).collect();
+        let origin =
+            self.channels.iter().find(|it| it.kind == Kind::Queue && Some(&*it.name) == header.died_in.as_deref());
         if !header.is_returned {
-            self.check_copies(&routed, &targets)?;
+            self.check_copies(&routed, &targets, None)?;
+        } else if let Some(origin) = origin {
+            self.check_copies(&routed, &targets, Some(&origin.name))?;
+        }
+
+        let is_full = |outcome: &Outcome| {
+            matches!(outcome, Outcome::Rejected(OperationError::QueueFull | OperationError::KeyFull))
+        };
+        if header.is_returned && results.iter().flatten().any(is_full) {
+            return Err(OperationError::QueueFull);
         }
         *self = Self { quotas: self.quotas.clone(), ..routed };
 
@@ -64,9 +75,7 @@ impl Model {
         Ok(Outcome::Routed {
             stored: count(|outcome| !matches!(outcome, Outcome::Rejected(_))),
             duplicates: count(|outcome| matches!(outcome, Outcome::Duplicate { .. })),
-            full: count(|outcome| {
-                matches!(outcome, Outcome::Rejected(OperationError::QueueFull | OperationError::KeyFull))
-            }),
+            full: count(is_full),
             unchanged: (0..).zip(&results).filter(|(_, result)| !is_new(result)).map(|(index, _)| 1 << index).sum(),
         })
     }
@@ -98,8 +107,9 @@ impl Model {
         Some(outcome)
     }
 
-    /// Checks that the quotas have space for what the targets have gained in `routed`, except dead letters.
-    fn check_copies(&self, routed: &Self, targets: &[Target]) -> Result<(), OperationError> {
+    /// Checks that the quotas have space for what the targets have gained in `routed`, except dead letters. Those of
+    /// the queue `origin` need none.
+    fn check_copies(&self, routed: &Self, targets: &[Target], origin: Option<&str>) -> Result<(), OperationError> {
         let size = |model: &Self, target: &Target| {
             let stored = model.channels.iter().filter(|it| it.id == target.queue).flat_map(|it| &it.messages);
             let delayed = model.timers.iter().filter(|timer| timer.channel == target.queue);
@@ -107,6 +117,10 @@ impl Model {
         };
 
         for (quota, limits) in &self.quotas {
+            if origin.is_some_and(|origin| covers(limits, Kind::Queue, origin)) {
+                continue;
+            }
+
             let is_covered = |id| self.channels.iter().any(|it| it.id == id && covers(limits, it.kind, &it.name));
             let counted = targets.iter().filter(|target| is_covered(target.queue) && !is_dead_letter(target));
             let bytes: u64 = counted.map(|target| size(routed, target).saturating_sub(size(self, target))).sum();

@@ -43,12 +43,25 @@ impl Arrivals {
         death: Option<Death>,
     ) -> Result<PublishPlan, Error> {
         self.require_rules_of(Kind::Queue, queue)?;
+        let bounds = self.0.rules.resolve(Kind::Queue, queue).filter(|settings| !settings.drops_oldest);
         let queue = self.work_queue(queue);
 
         if death.is_some() && asked.delay.is_zero() && queue.keeps_messages() {
             let options = PublishOptions { death, ..PublishOptions::default() };
             return Ok(PublishPlan { options: Some(options), ..PublishPlan::default() });
         }
-        Ok(PublishPlan { delay: asked.delay, ..queue.plan_with(message, asked.expiration, asked.priority) })
+
+        let mut plan = PublishPlan { delay: asked.delay, ..queue.plan_with(message, asked.expiration, asked.priority) };
+        if let Some(bounds) = bounds.filter(|bounds| bounds.max_messages.or(bounds.max_bytes).is_some()) {
+            // Such a message would wait for ever.
+            if let Some(max) = bounds.max_bytes.filter(|max| message.body.len() as u64 >= *max) {
+                return Err(Error::LargerThanQueue(max));
+            }
+
+            let options = plan.options.get_or_insert_default();
+            options.max_messages = bounds.max_messages;
+            options.max_bytes = bounds.max_bytes;
+        }
+        Ok(plan)
     }
 }

@@ -154,14 +154,22 @@ impl Sender<'_> {
 }
 
 impl Arrivals {
-    /// Returns the route that forwards a message, which died in the named queue if it has a `death`.
-    pub(crate) fn forwarding(&self, routed: Routed<'_>, death: Option<(Death, &str)>) -> Result<Operation, Error> {
+    /// Returns the route that forwards a message of the queue `from`, which died in the named queue if it has a `death`.
+    pub(crate) fn forwarding(
+        &self,
+        from: &str,
+        routed: Routed<'_>,
+        death: Option<(Death, &str)>,
+    ) -> Result<Operation, Error> {
         let asked = routed.asked();
         let plan = |queue: &str| self.plan_forwarded(queue, &routed.message, asked, death.map(|(death, _)| death));
         let plans = Plans::new(routed.queues, plan)?;
 
-        let header =
-            RouteHeader { is_returned: true, died_in: death.map(|(_, queue)| queue.into()), ..RouteHeader::default() };
+        let header = RouteHeader {
+            is_returned: true,
+            died_in: Some(death.map_or(from, |(_, queue)| queue).into()),
+            ..RouteHeader::default()
+        };
         let encoded = plans.encode(&header, &encode::record(routed.message), self.limits())?;
 
         match &encoded.operations[..] {

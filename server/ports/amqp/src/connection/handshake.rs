@@ -168,6 +168,8 @@ impl Handshake<'_> {
 
         amqp.gateway().leadership().available().await?;
         let client = amqp.client(session, login.name(), host)?;
+        client.require_host()?;
+
         let owner = amqp.register().await.map_err(|error| Exception { code: Code::ConnectionForced, ..error })?;
         Ok(Client { holder: Some(Holder { owner, connection: amqp.next_number() }), ..client })
     }

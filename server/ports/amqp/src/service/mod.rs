@@ -1,6 +1,7 @@
 //! What the port keeps on each node, whether or not that node has a listener.
 
 mod claims;
+mod orphans;
 mod owners;
 mod removal;
 mod unroutable;
@@ -21,6 +22,7 @@ use self::claims::Release;
 pub(crate) use self::claims::{Claim, Claimed};
 use self::owners::Registration;
 pub(crate) use self::removal::Removal;
+pub(crate) use self::unroutable::Dropped;
 use self::unroutable::Unroutable;
 use crate::exception::Exception;
 

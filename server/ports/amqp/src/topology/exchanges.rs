@@ -23,6 +23,12 @@ impl Client {
     ///
     /// If the declaration is invalid or differs from the stored one, or the caller lacks a right.
     pub async fn declare_exchange(&self, name: &[u8], declaration: &ExchangeDeclaration) -> Result<(), Exception> {
+        if declaration.auto_delete
+            && let Some(id) = self.find_exchange(name).await?.and_then(|exchange| exchange.id)
+        {
+            self.amqp.end_if_orphaned(id).await?;
+        }
+
         while !self.check_exchange(name, declaration).await? {
             self.create_exchange(name, declaration).await?;
         }

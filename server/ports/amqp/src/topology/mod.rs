@@ -59,6 +59,22 @@ impl Amqp {
 }
 
 impl Client {
+    /// Checks that the caller has some right in its virtual host. Otherwise its server-named queues could use up the quota
+    /// of another team.
+    pub(crate) fn require_host(&self) -> Result<(), Exception> {
+        let access = &self.session.caller.access;
+        let allows = |kind, action| access.allows_under(&self.name, kind, self.host.prefix(), action);
+        if [Kind::Queue, Kind::Exchange]
+            .into_iter()
+            .any(|kind| allows(kind, Action::Read) || allows(kind, Action::Send))
+        {
+            return Ok(());
+        }
+
+        let refusal = format!("access to vhost '{}' refused for user '{}'", self.host.name(), self.name);
+        Err(Code::NotAllowed.because(format_args!("{refusal}: it has no right on a queue or an exchange there")))
+    }
+
     /// Checks a right on a queue or an exchange.
     pub(crate) fn require(&self, kind: Kind, name: &[u8], action: Action) -> Result<(), Exception> {
         self.require_of(&self.session, kind, name, action)

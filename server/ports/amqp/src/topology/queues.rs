@@ -95,7 +95,7 @@ impl Client {
         Ok(self.plan_declaration(name, declaration, found.as_ref(), false)?.is_none())
     }
 
-    /// Creates a queue whose name is `prefix` and a random part. Any client may do that.
+    /// Creates a queue whose name is `prefix` and a random part. A temporary one needs no right.
     pub(crate) async fn declare_generated(
         &self,
         prefix: &str,
@@ -113,6 +113,11 @@ impl Client {
     ) -> Result<(Queue, Option<Claim>), Exception> {
         let mut claim = None;
         let mut found = if is_generated { None } else { self.find_queue(name).await? };
+        if let Some(queue) = found.as_ref().filter(|_| declaration.auto_delete)
+            && self.amqp.end_if_orphaned(queue.id).await?
+        {
+            found = self.find_queue(name).await?;
+        }
 
         loop {
             match (self.plan_declaration(name, declaration, found.as_ref(), is_generated)?, found) {
@@ -134,6 +139,7 @@ impl Client {
     ) -> Result<Option<StoredQueue>, Exception> {
         let subject = self.host.describe(Kind::Queue, name);
         let declared = declaration.interpret(&subject)?;
+        let is_temporary = declaration.exclusive || declaration.auto_delete || declared.expires.is_some();
 
         if let Some(queue) = found {
             self.require_any(&self.session_for(queue), Kind::Queue, name)?;
@@ -141,7 +147,7 @@ impl Client {
                 return self.compare(name, declaration, &stored.declaration).map(|()| None);
             }
 
-            if declaration.exclusive || declaration.auto_delete || declared.expires.is_some() {
+            if is_temporary {
                 let remedy = "native clients use it, so it cannot be exclusive, auto-delete or expiring";
                 return Err(Code::PreconditionFailed.because(format_args!("inequivalent {subject}: {remedy}")));
             }
@@ -151,10 +157,10 @@ impl Client {
             }
         }
 
-        if !is_generated {
-            if name.starts_with(RESERVED_PREFIX) {
-                return Err(reserved_name("queue", name));
-            }
+        if !is_generated && name.starts_with(RESERVED_PREFIX) {
+            return Err(reserved_name("queue", name));
+        }
+        if !(is_generated && is_temporary) {
             self.require(Kind::Queue, name, Action::Write)?;
         }
         if let Some(to) = &declared.dead_letter_exchange {

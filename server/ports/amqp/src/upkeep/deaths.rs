@@ -6,6 +6,7 @@ use kubemq_proto::amqp::{Table, Value};
 
 const HISTORY: &str = "x-death";
 const REJECTED: &str = "rejected";
+const DELIVERY_LIMIT: &str = "delivery_limit";
 
 /// One death of a message.
 pub(super) struct Death<'a> {
@@ -24,7 +25,7 @@ impl Death<'_> {
         match self.cause {
             Cause::Expired => "expired",
             Cause::Overflow => "maxlen",
-            Cause::ReceiveLimit | Cause::OverLimit => "delivery_limit",
+            Cause::ReceiveLimit | Cause::OverLimit => DELIVERY_LIMIT,
             Cause::Rejected | Cause::Binding => REJECTED,
         }
     }
@@ -80,6 +81,13 @@ pub(super) fn is_cycle(headers: &Table, queue: &Bytes) -> bool {
 
     let mut since_rejection = history.iter().take_while(|entry| !is_rejection(entry));
     since_rejection.any(|entry| matches!(field(entry, "queue"), Some(Value::Text(name)) if name == queue))
+}
+
+/// Returns whether a message has died of too many deliveries in any queue.
+pub(super) fn has_reached_limit(headers: &Table) -> bool {
+    let Some(Value::Array(history)) = headers.get(HISTORY) else { return false };
+
+    history.iter().any(|entry| field(entry, "reason").and_then(Value::as_str) == Some(DELIVERY_LIMIT))
 }
 
 fn field<'a>(entry: &'a Value, name: &str) -> Option<&'a Value> {

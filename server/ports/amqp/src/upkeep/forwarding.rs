@@ -18,11 +18,11 @@ use kubemq_replica::Submitted;
 use kubemq_replica::catalog::RETRY_BACKOFF;
 use kubemq_status::LogLimiter;
 
-use super::deaths::{self, is_cycle};
+use super::deaths::{self, has_reached_limit, is_cycle};
 use crate::documents::{Address, Forwarding};
 use crate::exception::{Code, Exception};
 use crate::routing::{self, Route, Selector};
-use crate::service::Amqp;
+use crate::service::{Amqp, Dropped};
 
 /// The max number of messages that are forwarded at once.
 const MAX_TAKE: usize = 256;
@@ -104,7 +104,12 @@ impl Forwarder<'_> {
         let Forwarding { queue, host, to } = self.forwarding.clone();
 
         let (envelope, keys) = self.rewrite(&message, death.cause, stored_at);
-        let route = self.route(&envelope, &keys)?;
+        let mut route = self.route(&envelope, &keys)?;
+
+        let no_headers = Table::default();
+        let headers = envelope.properties.headers.as_ref().unwrap_or(&no_headers);
+        let has_targets = !route.queues.is_empty();
+        route.queues.retain(|(_, queue)| !is_cycle(headers, &host.name_of(queue)));
 
         let mut tags = envelope.to_tags();
         tags.insert(FORWARDED_TAG.to_owned(), "true".to_owned());
@@ -123,17 +128,25 @@ impl Forwarder<'_> {
             match self.held.forward(sequence, routed, failure) {
                 Ok(commit) => return Ok(commit),
                 // These would block the others forever.
-                Err(Error::MessageTooLarge | Error::InvalidTag(_) | Error::Delay | Error::TooManyQueues(_)) => {
+                Err(
+                    Error::MessageTooLarge
+                    | Error::InvalidTag(_)
+                    | Error::Delay
+                    | Error::TooManyQueues(_)
+                    | Error::LargerThanQueue(_),
+                ) => {
                     return self.keep(sequence, message, death).await;
                 }
                 Err(error) => return Err(error.into()),
             }
         }
 
-        if to.keeps_unroutable {
+        // A receive limit drops no message, even if its retries form a cycle.
+        if to.keeps_unroutable || has_targets && has_reached_limit(headers) {
             return self.keep(sequence, message, death).await;
         }
-        self.amqp.unroutable().record(&host, &to.exchange, &envelope.routing_key, self.amqp.clock().now());
+        let why = if has_targets { Dropped::InCycle } else { Dropped::NoQueue };
+        self.amqp.unroutable().record(&host, &envelope, why, self.amqp.clock().now());
         Ok(self.held.ack(&[sequence]))
     }
 
@@ -171,9 +184,7 @@ impl Forwarder<'_> {
         let headers = envelope.properties.headers.as_ref();
         let selector = Selector { host, exchange: &envelope.exchange, keys, headers };
 
-        let mut route = self.amqp.read(|state| routing::route(state, selector))?.unwrap_or_default();
-        route.queues.retain(|(_, queue)| !headers.is_some_and(|headers| is_cycle(headers, &host.name_of(queue))));
-        Ok(route)
+        Ok(self.amqp.read(|state| routing::route(state, selector))?.unwrap_or_default())
     }
 
     /// Makes a message that cannot be forwarded our own dead letter of its queue.

@@ -26,7 +26,7 @@ const ITEMS_PER_STEP: usize = 1_024;
 pub(crate) async fn run(amqp: Amqp) {
     let gateway = amqp.gateway();
     loop {
-        gateway.catalog().wait_until_active_leader().await;
+        gateway.leadership().wait_until_leader().await;
         let mut leading = gateway.leadership().leading();
 
         let work =
@@ -43,6 +43,9 @@ pub(crate) async fn run(amqp: Amqp) {
 
 /// Runs one future for each forward queue, and for each queue that expires.
 async fn tend_queues(amqp: &Amqp) {
+    // A hold stops forwarding and expiry.
+    amqp.gateway().catalog().wait_until_active_leader().await;
+
     let mut declarations = amqp.gateway().state().watch_declarations();
     let mut tending = FuturesUnordered::new();
     // Ids ascend, so only newer channels need a look.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kubemq_broker::{Channel, ChannelId, Condition, Kind, Operation, State};
 use kubemq_formats::names::forward_queue;
-use kubemq_replica::catalog::RETRY_BACKOFF;
+use kubemq_replica::catalog::{HOLD, RETRY_BACKOFF};
 
 use super::ITEMS_PER_STEP;
 use crate::documents::{
@@ -28,11 +28,13 @@ const STEP_DELAY: Duration = Duration::from_millis(1);
 /// Sweeps for as long as it is polled.
 pub(super) async fn run(amqp: &Amqp) {
     let clock = amqp.clock();
+    let catalog = amqp.gateway().catalog();
     loop {
         let registrations_changed = amqp.registrations_changed();
         let mut declarations = amqp.gateway().state().watch_declarations();
 
-        let has_documents = match sweep(amqp).await {
+        let was_on_hold = catalog.is_on_hold();
+        let has_documents = match sweep(amqp, was_on_hold).await {
             Ok(has_documents) => has_documents,
             Err(error) => {
                 tracing::debug!(%error, "could not remove void AMQP consumers or bindings; will retry");
@@ -41,6 +43,10 @@ pub(super) async fn run(amqp: &Amqp) {
             }
         };
 
+        let resumed = async {
+            catalog.wait_for_stored_hold().await;
+            catalog.wait_for(|catalog| catalog.get(HOLD).is_none()).await;
+        };
         let is_due = async {
             if has_documents {
                 clock.timeout(MAX_SWEEP_INTERVAL, declarations.changed()).await.ok();
@@ -52,14 +58,15 @@ pub(super) async fn run(amqp: &Amqp) {
         tokio::select! {
             biased;
             () = registrations_changed => {}
+            () = resumed, if was_on_hold => {}
             () = is_due => {}
         }
     }
 }
 
 /// Looks at every document once. Returns whether there was any.
-async fn sweep(amqp: &Amqp) -> Result<bool, Exception> {
-    let mut step = Step::default();
+async fn sweep(amqp: &Amqp, is_on_hold: bool) -> Result<bool, Exception> {
+    let mut step = Step { is_on_hold, ..Step::default() };
     let mut next = Some((ChannelId::default(), Bytes::new()));
 
     while let Some(from) = next {
@@ -83,6 +90,7 @@ async fn sweep(amqp: &Amqp) -> Result<bool, Exception> {
 /// What a sweep has found.
 #[derive(Default)]
 struct Step {
+    is_on_hold: bool,
     removals: Vec<Removal>,
     has_documents: bool,
     unreadable: Option<String>,
@@ -105,6 +113,7 @@ impl Step {
                 }
 
                 self.has_documents = true;
+                let judge = if self.is_on_hold { judge_on_hold } else { judge };
                 match judge(state, channel, name, document) {
                     Ok(removal) => self.removals.extend(removal),
                     Err(Unreadable) => self.unreadable = Some(channel.name().to_string()),
@@ -138,6 +147,21 @@ fn judge(state: &State, channel: &Channel, name: &[u8], document: &Bytes) -> Res
         FORWARDING => retire_forward_queue(state, channel),
         _ => Ok(None),
     }
+}
+
+/// A hold deletes no queue. But a void consumer must go, or it would keep a single active consumer from starting.
+fn judge_on_hold(
+    state: &State,
+    channel: &Channel,
+    name: &[u8],
+    document: &Bytes,
+) -> Result<Option<Removal>, Unreadable> {
+    if !name.starts_with(CONSUMERS) {
+        return Ok(None);
+    }
+
+    let claimed = Claimed { auto_delete: false, ..Claimed::of(channel, name, Holder::decode(document)?)? };
+    Ok(claimed.holder.owner.is_void(state.documents()).then(|| claimed.removal()))
 }
 
 /// Creates the forward queue of a queue again, if an operator has deleted it.
