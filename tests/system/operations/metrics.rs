@@ -118,6 +118,7 @@ const UNCHANGED_METRICS: &[&str] = &[
 /// Only clusters and brokers with quotas, schedules or certificates have these. See `api/quotas.rs`, `api/schedules.rs` and
 /// `security/certificate_expiry.rs`.
 const OPTIONAL_METRICS: [&str; 12] = [
+    "kubemq_messages_unroutable_total",
     "kubemq_quota_throttled",
     "kubemq_quota_bytes",
     "kubemq_quota_limit_bytes",
