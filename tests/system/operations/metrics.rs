@@ -115,9 +115,9 @@ const UNCHANGED_METRICS: &[&str] = &[
     "kubemq_stream_unanswered_bytes",
     "kubemq_readers_waiting_events",
 ];
-/// Only clusters and brokers with quotas, schedules or certificates have these. See `api/quotas.rs`, `api/schedules.rs` and
-/// `security/certificate_expiry.rs`.
-const OPTIONAL_METRICS: [&str; 12] = [
+/// Only clusters and brokers with exchanges, quotas, schedules or certificates have these. See `amqp_admin`,
+/// `api/quotas.rs`, `api/schedules.rs` and `security/certificate_expiry.rs`.
+const OPTIONAL_METRICS: [&str; 13] = [
     "kubemq_messages_unroutable_total",
     "kubemq_quota_throttled",
     "kubemq_quota_bytes",
