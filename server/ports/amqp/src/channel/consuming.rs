@@ -7,9 +7,10 @@ use kubemq_policy::access::Action;
 use kubemq_replica::LEADER_RETRY_BACKOFF;
 use kubemq_runtime::sync::oneshot;
 
-use super::consumer::{Consumer, Source, is_transient};
+use super::consumer::Consumer;
 use super::declarations::count;
 use super::deliveries::{Recipient, Settlement};
+use super::source::{Source, is_transient};
 use super::{Channel, Mode};
 use crate::documents::QueueDeclaration;
 use crate::exception::{Code, Exception, shown};

@@ -8,6 +8,7 @@ mod consuming;
 mod declarations;
 mod deliveries;
 mod publishing;
+mod source;
 mod transaction;
 
 use std::collections::BTreeMap;

@@ -10,7 +10,7 @@ use kubemq_gateway::settle::Held;
 use kubemq_replica::response_budget::MemoryReservation;
 
 use super::{Batch, Credit, Deliveries, State, Unsettled};
-use crate::channel::consumer::{Source, is_redelivered};
+use crate::channel::source::{Source, is_redelivered};
 use crate::exception::{Code, Exception};
 use crate::protocol::{BasicDeliver, BasicGetOk, Method};
 use crate::publishing::Publication;
