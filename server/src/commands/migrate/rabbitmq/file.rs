@@ -144,14 +144,14 @@ fn object<'de, D: Deserializer<'de>>(from: D) -> Result<Map<String, Value>, D::E
 impl Definitions {
     /// Reads a file, or standard input for `-`. `host` is the virtual host of an export that names none.
     pub(super) fn read(path: &Path, host: Option<&str>) -> Result<Self, Failure> {
-        let mut bytes = Vec::new();
         let read = if path == Path::new("-") {
-            std::io::stdin().read_to_end(&mut bytes)
+            let mut bytes = Vec::new();
+            std::io::stdin().read_to_end(&mut bytes).map(|_| bytes)
         } else {
-            std::fs::File::open(path).and_then(|mut file| file.read_to_end(&mut bytes))
+            std::fs::read(path)
         };
 
-        let parsed = read.map_err(|error| error.to_string()).and_then(|_| Self::parse(&bytes, host));
+        let parsed = read.map_err(|error| error.to_string()).and_then(|bytes| Self::parse(&bytes, host));
         parsed.map_err(|cause| Failure::Usage(format!("{}: {cause}", path.display())))
     }
 
