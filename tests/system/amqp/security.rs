@@ -152,9 +152,8 @@ async fn replies_need_no_rights_beyond_those_to_the_request() {
         assert_eq!(caller.delivery().await.unwrap().text(), queue);
     }
 
-    let Ok(Method::QueueDeclareOk(shared)) = caller.call(QueueDeclare::default()).await else {
-        panic!("expected a declare-ok")
-    };
+    let auto_delete = QueueDeclare { auto_delete: true, ..Default::default() };
+    let Ok(Method::QueueDeclareOk(shared)) = caller.call(auto_delete).await else { panic!("expected a declare-ok") };
     assert!(!is_allowed(responder.consume(str::from_utf8(&shared.queue).unwrap()).await));
 }
 
