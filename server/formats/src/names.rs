@@ -10,9 +10,6 @@ const DIGEST_BYTES: usize = 16;
 /// The end of the name of a return queue. Clients cannot use a queue whose name has an empty segment.
 const RETURN_QUEUE_SUFFIX: &str = "..redrive";
 
-/// The start of the names of the queues that clients cannot create.
-const RESERVED_PREFIX: &str = "amq.";
-
 /// The start of the name that the broker chooses for a queue that is declared without one.
 pub const SERVER_NAMED_PREFIX: &str = "amq.gen-";
 
@@ -50,17 +47,12 @@ pub fn is_forward_queue(queue: &str) -> bool {
     queue.ends_with(FORWARD_QUEUE_SUFFIX)
 }
 
-/// Returns whether only the broker creates a queue of this name.
-#[must_use]
-#[inline]
-pub fn is_reserved_queue(queue: &str) -> bool {
-    queue.starts_with(RESERVED_PREFIX)
-}
-
 /// Returns whether the broker chose a queue's name at random. A prefix of whole segments may precede that part.
 #[must_use]
 pub fn is_server_named_queue(queue: &str) -> bool {
-    queue.match_indices(SERVER_NAMED_PREFIX).any(|(start, _)| start == 0 || queue[..start].ends_with('.'))
+    // Every send asks this, and `contains` is much faster than a search for positions.
+    queue.contains(SERVER_NAMED_PREFIX)
+        && queue.match_indices(SERVER_NAMED_PREFIX).any(|(start, _)| start == 0 || queue[..start].ends_with('.'))
 }
 
 /// Returns the queue that keeps the dead letters of `queue`, unless their sender or a rule names another.

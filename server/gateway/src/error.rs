@@ -159,7 +159,7 @@ pub enum Error {
     #[error("exchanges need the new version on every node; finalize the upgrade")]
     NeedsUpgrade,
     /// The queue does not exist, and only the broker creates queues of such names.
-    #[error("the queue does not exist, and names that start with `amq.` are reserved; use another name")]
+    #[error("the queue does not exist, and only the broker chooses names with `amq.gen-`; use another name")]
     ReservedQueue,
     /// A routed message has more than this many queues, or its delay needs more than this many copies of its body.
     #[error("the message is routed to more than {0} queues")]

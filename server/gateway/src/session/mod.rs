@@ -39,7 +39,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kubemq_broker::Kind;
-use kubemq_formats::names::is_reserved_queue;
+use kubemq_formats::names::is_server_named_queue;
 use kubemq_policy::access::{Action, LoginKey};
 use kubemq_proto::subscribe::CompatibilityMode;
 use kubemq_proto::validate::QueueLimits;
@@ -216,7 +216,7 @@ impl Session {
     pub(super) fn check_may_create(&self, queue: &str) -> Result<(), Error> {
         let exists = || self.callers().state.read_local(|state| state.channel(Kind::Queue, queue).is_some());
 
-        if !is_reserved_queue(queue) || exists() { Ok(()) } else { Err(Error::ReservedQueue) }
+        if !is_server_named_queue(queue) || exists() { Ok(()) } else { Err(Error::ReservedQueue) }
     }
 
     /// Returns the name under which the policy decides about a channel. For a partition, it is that of its topic.

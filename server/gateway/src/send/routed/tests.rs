@@ -191,9 +191,13 @@ async fn native_clients_use_a_reserved_queue_but_cannot_create_one() {
     };
 
     assert_eq!(send("amq.gen-1").await, None);
+    assert_eq!(send("amq.orders").await, None);
     assert_eq!(send("amq.gen-2").await, Some(Error::ReservedQueue));
-    assert_eq!(session.channel_admin().create_channel("c", Kind::Queue, "amq.q").await, Err(Error::ReservedQueue));
-    assert_eq!(session.settler().destination("c", "amq.q").err(), Some(Error::ReservedQueue));
+    assert_eq!(
+        session.channel_admin().create_channel("c", Kind::Queue, "shop.amq.gen-3").await,
+        Err(Error::ReservedQueue)
+    );
+    assert_eq!(session.settler().destination("c", "shop.amq.gen-3").err(), Some(Error::ReservedQueue));
     node.stop().await;
 }
 
