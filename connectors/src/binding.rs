@@ -263,7 +263,8 @@ pub enum Order {
     Strict,
     /// One at a time among messages with the same value of this tag.
     Key(String),
-    /// One at a time among items that have the same key in their external system. Items without a key have no order.
+    /// One at a time among items that have the same key in their external system or their queue. External items without a
+    /// key have no order.
     SourceKey,
     /// No ordering.
     Unordered,
@@ -278,6 +279,14 @@ pub struct BindingEndpoint<K> {
     pub values: Values,
     /// The settings with secrets masked, for display.
     pub masked: BTreeMap<String, String>,
+}
+
+/// Returns whether `Retry-After` from these targets is meant to hold up only a message or its key.
+pub(crate) fn has_narrow_waits(targets: &[BindingEndpoint<TargetType>]) -> bool {
+    let is_narrow =
+        |values: &Values| values.has("retry_after") && matches!(values.text("retry_after"), "message" | "key");
+
+    !targets.is_empty() && targets.iter().all(|target| is_narrow(&target.values))
 }
 
 /// The type of a source.

@@ -523,6 +523,12 @@ pub trait LocalQueue {
     /// Returns whether the queue's rule limits the rate of its deliveries.
     fn has_rate(&self) -> bool;
 
+    /// Returns whether the queue's rule makes its keys take turns.
+    fn is_fair(&self) -> bool;
+
+    /// Returns whether the queue's rule gives its messages keys.
+    fn has_keys(&self) -> bool;
+
     /// Returns the held messages whose keys an operator has paused.
     fn of_paused_keys(&self) -> BTreeSet<u64>;
 

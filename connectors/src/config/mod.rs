@@ -12,7 +12,7 @@ pub use kubemq_schema::{Entry, Resolver as ValueResolver, Tree};
 pub use self::file::{File, read_file};
 use self::problem::{Location, Problem};
 use self::secrets::Secrets;
-use crate::binding::{self, Binding, BindingEndpoint, Order, SourceType};
+use crate::binding::{self, Binding, BindingEndpoint, Order, SourceType, TargetType};
 use crate::describe::Placement;
 use crate::engine::PROPERTY_FIELDS;
 use crate::transform::{self, Transform};
@@ -154,11 +154,8 @@ impl<'a> ConfigReader<'a> {
         let order = self.or_report(order(own.text("order")), line_of(entries, "order")).flatten();
         let on_error = sources.first().map(|end| on_error(own.text("on_error"), &end.kind));
         let on_error = on_error.and_then(|parsed| self.or_report(parsed, line_of(entries, "on_error")));
-        if order == Some(Order::Strict) && concurrency.is_some_and(|concurrency| concurrency > 1) {
-            self.problem(
-                line_of(entries, "concurrency"),
-                "`order: strict` delivers one message at a time: remove `concurrency`, or order by `key:TAG`",
-            );
+        if order == Some(Order::Strict) {
+            self.check_strict_order(entries, concurrency, &targets);
         }
         let placement = self.placement(own.text("placement"), &sources, line_of(entries, "placement"));
         let transform = self.transform(own.text(transform::FIELD.name), entries);
@@ -190,6 +187,28 @@ impl<'a> ConfigReader<'a> {
             self.problem(line_of(entries, "target"), problem);
         }
         (self.problems.len() == before).then_some(binding)
+    }
+
+    /// Reports the settings that contradict `order: strict`.
+    fn check_strict_order(
+        &mut self,
+        entries: &[Entry],
+        concurrency: Option<usize>,
+        targets: &[BindingEndpoint<TargetType>],
+    ) {
+        if concurrency.is_some_and(|concurrency| concurrency > 1) {
+            self.problem(
+                line_of(entries, "concurrency"),
+                "`order: strict` delivers one message at a time: remove `concurrency`, or order by `key:TAG`",
+            );
+        }
+
+        if binding::has_narrow_waits(targets) {
+            self.problem(
+                line_of(entries, "order"),
+                "with `order: strict`, every wait holds up all messages: set `retry_after: all`, or order by `key:TAG`",
+            );
+        }
     }
 
     fn name(&mut self, entries: &[Entry]) -> Option<String> {

@@ -169,6 +169,8 @@ pub(super) struct StoredMessage {
     pub(super) request_metadata: BTreeMap<String, String>,
     pub(super) policy: Policy,
     expires_at: i64,
+    /// Its key under [`Order::SourceKey`], which must not change with the queue's rule. Those without one share the empty key.
+    ordering_key: Option<Box<str>>,
 }
 
 impl Payload for StoredMessage {
@@ -186,7 +188,7 @@ impl Payload for StoredMessage {
     }
 
     fn source_key(&self) -> Option<&str> {
-        self.consumer.key_of(&self.message)
+        self.ordering_key.as_deref().or_else(|| self.consumer.key_of(&self.message))
     }
 
     fn share_wait(&self, id: u64, group: &WaitGroup, delay: Duration) {
@@ -198,7 +200,9 @@ impl Payload for StoredMessage {
             (WaitGroup::All, _) => QueueScope::Queue,
             _ if context.concurrency == 1 => return,
             (WaitGroup::Message, Order::Unordered) => QueueScope::Message,
-            (WaitGroup::Key(_), Order::Unordered) => QueueScope::Key,
+            (WaitGroup::Key(_), Order::Unordered) | (WaitGroup::Message | WaitGroup::Key(_), Order::SourceKey) => {
+                QueueScope::Key
+            }
             (WaitGroup::Message | WaitGroup::Key(_), Order::Key(tag)) if queue.is_keyed_by(tag) => QueueScope::Key,
             _ => return,
         };
@@ -230,7 +234,9 @@ impl Payload for StoredMessage {
 impl StoredMessage {
     pub(super) fn new(context: &Arc<SourceContext>, consumer: &Arc<dyn StoredConsumer>, delivery: Delivery) -> Self {
         let Delivery { message, policy, expires_at, .. } = delivery;
+        let is_keyed = context.order == Order::SourceKey;
         Self {
+            ordering_key: is_keyed.then(|| consumer.key_of(&message).unwrap_or_default().into()),
             context: Arc::clone(context),
             consumer: Arc::clone(consumer),
             sequence: message.sequence,

@@ -154,6 +154,8 @@ struct Pipeline {
     takes_successors: bool,
     /// How many messages are prefetched.
     window: usize,
+    /// Whether the user chose that number.
+    is_window_explicit: bool,
     priorities: Priorities,
     /// Whether the last fetch was for a higher priority, and so could exceed the window.
     is_fetch_urgent: bool,
@@ -199,6 +201,7 @@ impl Pipeline {
             has_logged_limit: false,
             batching,
             takes_successors,
+            is_window_explicit: fetching.is_explicit,
             window: fetching.batch_size.max(2 * concurrency).max(2 * batching.max_messages),
         }
     }
@@ -276,8 +279,9 @@ impl Pipeline {
         let has_capacity = backing_off.messages + self.settler.len() < MAX_PENDING_MESSAGES
             && backing_off.bytes < MAX_BACKING_OFF_BYTES;
 
-        // Prefetched messages would later be sent faster than their queue's rate allows.
-        if self.batching.max_messages == 1 && self.consumer.as_local_queue().is_some_and(LocalQueue::has_rate) {
+        // Prefetched messages would later be sent faster than their queue's rate allows, or ahead of another key's turn.
+        let forbids_prefetch = |queue: &dyn LocalQueue| queue.has_rate() || !self.is_window_explicit && queue.is_fair();
+        if self.batching.max_messages == 1 && self.consumer.as_local_queue().is_some_and(forbids_prefetch) {
             let free = self.scheduler.free_requests().saturating_sub(waiting.messages);
             return Some(free).filter(|free| has_capacity && *free > 0);
         }

@@ -51,11 +51,13 @@ struct Wait {
     cause: u64,
     duration: Duration,
     end: Instant,
+    /// Whether its source sends one message at a time, so that none can pass those that wait.
+    is_serial: bool,
 }
 
 impl Waits {
     /// Begins a wait of at most [`MAX_RETRY_AFTER`], and returns its end.
-    pub(super) fn begin(&self, group: WaitGroup, cause: u64, duration: Duration) -> Instant {
+    pub(super) fn begin(&self, group: WaitGroup, cause: u64, duration: Duration, is_serial: bool) -> Instant {
         let now = Instant::now();
         let duration = duration.min(MAX_RETRY_AFTER);
         let end = now + duration;
@@ -68,7 +70,7 @@ impl Waits {
             waits.remove(index);
         }
 
-        waits.push(Wait { group, cause, duration, end });
+        waits.push(Wait { group, cause, duration, end, is_serial });
         end
     }
 
@@ -161,7 +163,9 @@ impl Waits {
             WaitGroup::Host(host) => format!("the messages to {host}"),
             WaitGroup::All => "all messages".to_owned(),
         };
-        let reason = format!("the target asked for a wait of {seconds} s, which covers {covered}");
+        let holds_up_all = wait.is_serial && wait.group != WaitGroup::All;
+        let effect = if holds_up_all { " and holds up all others, because they are sent one at a time" } else { "" };
+        let reason = format!("the target asked for a wait of {seconds} s, which covers {covered}{effect}");
 
         match current.count() {
             0 => Some(reason),

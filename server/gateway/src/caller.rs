@@ -93,6 +93,8 @@ pub struct Caller {
     pub offset_name: Option<Arc<str>>,
     /// Whether its pub/sub subscriptions get a group's messages only while no other member does. Only bindings set this.
     pub is_standby: bool,
+    /// Whether a node that shuts down has admitted its request only because that may extend or settle a lease.
+    pub is_limited_to_receipts: bool,
     /// Raised at shutdown, to end all waits.
     pub stop: Stop,
 }

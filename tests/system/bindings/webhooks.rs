@@ -262,3 +262,61 @@ async fn a_wait_that_ends_in_the_queue_ends_in_the_binding() {
     Client::connect(&server.grpc()).await.fill_with([service.webhook("ann", "same key")]).await;
     service.wait_for("same key").await;
 }
+
+/// Returns a binding that leaves `order` at its default.
+fn default_binding(service: &Service, retry_after: &str) -> Value {
+    let properties = json!({"url": format!("http://127.0.0.1:{}/hook", service.port), "retry_after": retry_after});
+
+    json!({"source": endpoint("queue", "hooks"), "target": {"kind": "http", "properties": properties}})
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_binding_fetches_from_a_fair_queue_only_what_can_start() {
+    let server = Server::start().await;
+    let api = Api::of(&server);
+    let client = Client::connect(&server.grpc()).await;
+    let service = Service::start();
+    api.ok("PUT", "/rules/queues/hooks", &json!({"spec": {"fairBy": "tags.tenant"}})).await;
+    client.fill_with(["slow", "flood", "flood"].map(|body| service.webhook("busy", body))).await;
+
+    bind(&api, "b", default_binding(&service, "all")).await;
+    service.wait_for("slow").await;
+
+    assert_eq!(api.ok("GET", "/channels/queues/hooks", &Value::Null).await["inFlight"], 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn by_default_a_narrow_wait_holds_up_only_its_key() {
+    for (scope, covered) in [("key", "the messages of one key"), ("message", "one message")] {
+        let server = Server::start().await;
+        let api = Api::of(&server);
+        let client = Client::connect(&server.grpc()).await;
+        let service = Service::start();
+        api.ok("PUT", "/rules/queues/hooks", &json!({"spec": {"fairBy": "tags.tenant"}})).await;
+        bind(&api, "b", default_binding(&service, scope)).await;
+
+        client.fill_with([service.webhook("ann", "limited"), service.webhook("ann", "same key")]).await;
+        wait_until_covered(&api, covered).await;
+        client.fill_with([service.webhook("bob", "other key")]).await;
+
+        service.wait_for("other key").await;
+        assert_eq!(service.bodies(), ["limited", "other key"], "{scope}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_narrow_wait_in_strict_order_is_rejected_or_shown() {
+    let server = Server::start().await;
+    let api = Api::of(&server);
+    let service = Service::start();
+
+    let mut strict = default_binding(&service, "key");
+    strict["order"] = "strict".into();
+    let rejection = api.call("PUT", "/bindings/b", &json!({"spec": strict})).await.json().to_string();
+    assert!(rejection.contains("every wait holds up all messages"), "{rejection}");
+
+    // A queue without keys is read in strict order.
+    bind(&api, "b", default_binding(&service, "key")).await;
+    Client::connect(&server.grpc()).await.fill_with([service.webhook("ann", "limited")]).await;
+    wait_until_covered(&api, "the messages of one key and holds up all others").await;
+}

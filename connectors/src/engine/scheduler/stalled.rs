@@ -19,7 +19,7 @@ impl<P: Payload> Scheduler<P> {
         let retry_at = Instant::now() + OUTAGE_BACKOFF.delay_after(first.stalls);
         if let Some(delay) = failure.retry_after() {
             let cause = first.fingerprint();
-            let end = self.state.waits.begin(first.wait_group.clone(), cause, delay);
+            let end = self.state.waits.begin(first.wait_group.clone(), cause, delay, self.concurrency == 1);
             if first.shares_wait {
                 first.payload.share_wait(cause, &first.wait_group, end - Instant::now());
             }

@@ -15,8 +15,8 @@ use super::lease::{self, LEASE_ENDED, Lease};
 use super::state::{Phase, State};
 use super::stored::Fetching;
 use super::{STOP_GRACE_PERIOD, events, external, pubsub, stored};
-use crate::binding::{Binding, BindingEndpoint, Order, SourceType, TargetType, bound_to_itself};
-use crate::broker::{Broker, LocalBroker, Pattern, PubSubSubscriber, Start, StoredConsumer};
+use crate::binding::{Binding, BindingEndpoint, Order, SourceType, TargetType, bound_to_itself, has_narrow_waits};
+use crate::broker::{Broker, LocalBroker, LocalQueue, Pattern, PubSubSubscriber, Start, StoredConsumer};
 use crate::channel_target::{Channel, name_templates};
 use crate::middleware::Chain;
 use crate::middleware::metrics::Metrics;
@@ -417,7 +417,7 @@ impl Worker {
 
         let values = &endpoint.values;
         let broker = self.broker(values)?;
-        let context = Arc::new(self.channel_context(pattern, values, chain, &broker)?);
+        let context = self.channel_context(pattern, values, chain, &broker)?;
         let subscription = self.subscription(index, pattern).await?;
 
         match pattern {
@@ -425,6 +425,7 @@ impl Worker {
                 let consumer: Arc<dyn StoredConsumer> =
                     self.open_stored(index, pattern, &*broker, &subscription).await?.into();
                 self.state.source_opened();
+                let context = Arc::new(self.with_order_of_queue(context, &*consumer));
                 let fetching = match pattern {
                     Pattern::Queue => Fetching {
                         batch_size: values.count("batch_size"),
@@ -441,6 +442,7 @@ impl Worker {
                 }
             }
             _ => {
+                let context = Arc::new(context);
                 let early = self.early_subscribers.lock().remove(&index);
                 let subscriber = match early {
                     Some(subscriber) => subscriber,
@@ -488,6 +490,19 @@ impl Worker {
             }),
         };
         external::forward(source, intake).await
+    }
+
+    /// Replaces the default order by that of the queue's keys, if a wait is meant to hold up only one key.
+    fn with_order_of_queue(&self, context: SourceContext, consumer: &dyn StoredConsumer) -> SourceContext {
+        let is_default =
+            self.binding.order.is_none() && self.binding.concurrency.is_none() && context.order == Order::Strict;
+        let has_keys = consumer.as_local_queue().is_some_and(LocalQueue::has_keys);
+
+        if is_default && has_keys && has_narrow_waits(&self.binding.targets) {
+            SourceContext { order: Order::SourceKey, concurrency: DEFAULT_UNORDERED_CONCURRENCY, ..context }
+        } else {
+            context
+        }
     }
 
     fn channel_context(

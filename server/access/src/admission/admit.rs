@@ -22,7 +22,7 @@ impl Admission {
             return Err(Rejection::NotReady);
         }
 
-        let caller = self.authenticate(call).await?;
+        let mut caller = self.authenticate(call).await?;
         let is_starting = matches!(*self.phase.borrow(), Phase::Starting);
         if is_starting {
             Box::pin(self.wait_for_startup(caller.deadline.expires_at())).await;
@@ -32,7 +32,11 @@ impl Admission {
             Phase::Stopping(gateway) if !self.serves_while_stopping(call.class, gateway) => {
                 return Err(Rejection::Shutdown);
             }
-            Phase::Serving(gateway) | Phase::Stopping(gateway) => gateway.clone(),
+            Phase::Stopping(gateway) => {
+                caller.is_limited_to_receipts = call.class == CallClass::Request;
+                gateway.clone()
+            }
+            Phase::Serving(gateway) => gateway.clone(),
         };
 
         match gateway.status().outage() {
@@ -48,8 +52,10 @@ impl Admission {
         match class {
             CallClass::Response => true,
             CallClass::Settling => gateway.settlements().has_transactions(),
-            CallClass::Sending => !self.call_stops.read().of(class).is_raised(),
-            CallClass::Ordinary | CallClass::RequestResponse | CallClass::Ping => false,
+            CallClass::Sending | CallClass::Receipt | CallClass::Request => {
+                !self.call_stops.read().of(CallClass::Sending).is_raised()
+            }
+            CallClass::Ordinary | CallClass::Responder | CallClass::Ping => false,
         }
     }
 
@@ -145,6 +151,7 @@ impl Admission {
             idempotency_key: None,
             offset_name: None,
             is_standby: false,
+            is_limited_to_receipts: false,
             stop: self.call_stops.read().of(class).clone(),
         }
     }

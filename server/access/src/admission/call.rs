@@ -38,11 +38,16 @@ pub enum CallClass {
     /// It may settle messages that the client has taken, possibly on another connection. It is admitted even if the
     /// client has too many connections, and during a shutdown for as long as the node has open transactions.
     Settling,
-    /// It sends a command or a query, or subscribes to them. At a shutdown it keeps running until no request is waiting
-    /// for a response.
-    RequestResponse,
-    /// It responds to a command or a query. It has the privileges of the previous two classes, and is admitted even
-    /// during a shutdown.
+    /// It extends or settles a lease by its receipt. At a shutdown it is admitted for as long as the node waits for its
+    /// consumers.
+    Receipt,
+    /// It sends a command or a query. At a shutdown it keeps running until no request is waiting for a response. A query
+    /// may carry a receipt, so it is admitted like the previous class, but for that purpose only.
+    Request,
+    /// It subscribes to commands or queries. At a shutdown it keeps running until no request is waiting for a response.
+    Responder,
+    /// It responds to a command or a query. It keeps running like the previous class, and is admitted even during a
+    /// shutdown or if the client has too many connections.
     Response,
     /// It asks about the node itself, so it is admitted while the node is out of service.
     Ping,

@@ -37,8 +37,8 @@ impl CallStops {
     pub(super) fn of(&self, class: CallClass) -> &Stop {
         match class {
             CallClass::Ordinary | CallClass::Settling | CallClass::Ping => &self.stop,
-            CallClass::Sending => &self.send_stop,
-            CallClass::RequestResponse | CallClass::Response => &self.final_stop,
+            CallClass::Sending | CallClass::Receipt => &self.send_stop,
+            CallClass::Request | CallClass::Responder | CallClass::Response => &self.final_stop,
         }
     }
 }

@@ -270,6 +270,14 @@ impl LocalQueue for QueueConsumer {
         settings.is_some_and(|it| it.delivery_limits.rate.or(it.delivery_limits.rate_per_key).is_some())
     }
 
+    fn is_fair(&self) -> bool {
+        self.state.rules().resolve(Pattern::Queue, self.consumer.channel()).is_some_and(|it| it.fair_by.is_some())
+    }
+
+    fn has_keys(&self) -> bool {
+        self.state.rules().resolve(Pattern::Queue, self.consumer.channel()).is_some_and(|it| it.key_by().is_some())
+    }
+
     fn of_paused_keys(&self) -> BTreeSet<u64> {
         self.held.lock().iter().flat_map(Held::of_paused_keys).collect()
     }

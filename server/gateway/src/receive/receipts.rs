@@ -6,8 +6,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kubemq_broker::{Kind, LeaseGuard, MoveMode, Operation, OperationError, Outcome, Sequences, State, Step};
 use kubemq_policy::access::Action;
-use kubemq_replica::Submitted;
+use kubemq_replica::STALL_THRESHOLD;
 use kubemq_replica::dispatch::Reserved;
+use kubemq_runtime::Instant;
 
 use super::{QueueReader, Receiver};
 use crate::send::{DeadLetter, Origin};
@@ -15,8 +16,9 @@ use crate::settle::LeaseReceipt;
 use crate::settle::leases::LEASE_CHECK_INTERVAL;
 use crate::{Delivery, Error, Gateway};
 
-/// How long a new leader ends no lease, so that the extensions which waited for it come first.
-const TAKEOVER_GRACE_PERIOD: Duration = Duration::from_secs(2);
+/// How long a leader ends no lease after its election, a stall or a time without a quorum, so that the extensions which
+/// waited for it come first.
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// The max number of one queue's overdue leases that the leader ends at once.
 const MAX_ENDED_AT_ONCE: usize = 1024;
 /// How many bytes of a worker's error become the reason of a dead letter.
@@ -147,28 +149,43 @@ impl QueueReader {
     async fn end_overdue_leases(&self) {
         loop {
             self.leadership.wait_until_leader().await;
-            let losses = self.leadership.losses();
-            self.clock.sleep(self.time.stretch(TAKEOVER_GRACE_PERIOD)).await;
+            let mut service = UnbrokenService::begin(self);
+            let grace_end = self.clock.now() + self.time.stretch(GRACE_PERIOD);
 
-            while self.leadership.is_leader() && self.leadership.losses() == losses {
-                let overdue = self.shared_state.queues().overdue_leases(self.time.now().0, MAX_ENDED_AT_ONCE);
-
-                let mut ends = Vec::new();
-                for (message, lease) in overdue {
-                    ends.extend(self.end_overdue(&message, lease.token).await);
-                }
-
-                // Whatever has failed is found again.
-                let ended = join_all(ends).await.into_iter().filter(Result::is_ok).count();
-                if ended < MAX_ENDED_AT_ONCE {
+            self.clock.sleep(LEASE_CHECK_INTERVAL).await;
+            while service.continues() {
+                if self.clock.now() < grace_end || self.end_some_overdue(&mut service).await < MAX_ENDED_AT_ONCE {
                     self.clock.sleep(LEASE_CHECK_INTERVAL).await;
                 }
             }
         }
     }
 
-    /// Counts the delivery of an overdue lease as failed. Returns `None` if its message cannot be read now.
-    async fn end_overdue(&self, message: &Reserved, token: u64) -> Option<Submitted> {
+    /// Ends overdue leases for as long as `service` continues, and returns how many. Whatever fails is found again.
+    ///
+    /// The state rejects the end of a lease that an earlier entry has renewed.
+    async fn end_some_overdue(&self, service: &mut UnbrokenService<'_>) -> usize {
+        let overdue = self.shared_state.queues().overdue_leases(self.time.now().0, MAX_ENDED_AT_ONCE);
+
+        // The quorum may have been lost unnoticed. An end would then wait in the log, ahead of the renewals from other nodes.
+        if overdue.is_empty() || self.leadership.barrier().await.is_err() {
+            return 0;
+        }
+
+        let mut ends = Vec::new();
+        for (message, lease) in overdue {
+            let end = self.end_of_overdue(&message, lease.token).await;
+            if !service.continues() {
+                break;
+            }
+            ends.extend(end.map(|(queue, end)| self.settlements.end_overdue_lease(&queue, &end)));
+        }
+        join_all(ends).await.into_iter().filter(Result::is_ok).count()
+    }
+
+    /// Returns the queue of an overdue lease, and the operation that counts its delivery as failed. Returns `None` if its
+    /// message cannot be read now.
+    async fn end_of_overdue(&self, message: &Reserved, token: u64) -> Option<(String, Operation)> {
         let Reserved { channel, sequence, .. } = *message;
         let queue = self.shared_state.read(|state| Some(state.channel_by_id(channel)?.name().to_string()))?;
         let delivery = self.read_message(&queue, message, false).await.ok()?;
@@ -178,7 +195,33 @@ impl QueueReader {
             let failure = self.settlements.failure_of(channel, &queue, &delivery);
             operations.push(failure.removal.unwrap_or(failure.retry));
         }
-        Some(self.settlements.end_overdue_lease(&queue, &chain(operations)))
+        Some((queue, chain(operations)))
+    }
+}
+
+/// A period in which this node could commit renewals: it led a quorum, and did not stall.
+struct UnbrokenService<'a> {
+    reader: &'a QueueReader,
+    losses: u64,
+    checked_at: Instant,
+    has_ended: bool,
+}
+
+impl<'a> UnbrokenService<'a> {
+    fn begin(reader: &'a QueueReader) -> Self {
+        Self { reader, losses: reader.leadership.losses(), checked_at: reader.clock.now(), has_ended: false }
+    }
+
+    /// Returns whether the period still lasts. A long time since the last call counts as a stall.
+    fn continues(&mut self) -> bool {
+        let leadership = &self.reader.leadership;
+        let leads = leadership.is_leader() && leadership.losses() == self.losses && leadership.leader().may_deliver();
+
+        let previous = std::mem::replace(&mut self.checked_at, self.reader.clock.now());
+        let has_stalled = self.checked_at.since(previous) >= self.reader.time.stretch(STALL_THRESHOLD);
+
+        self.has_ended |= !leads || has_stalled;
+        !self.has_ended
     }
 }
 

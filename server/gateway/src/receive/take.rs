@@ -238,7 +238,8 @@ impl QueueReader {
 
         batch.held.is_streaming = take.is_streaming;
 
-        let lease = settings.and_then(|settings| settings.lease);
+        // The timeout may come from another rule, and so be the shorter one.
+        let lease = settings.and_then(|it| Some(it.lease?.min(it.processing_timeout.unwrap_or(Duration::MAX))));
         if let Some(duration) =
             lease.filter(|_| take.may_lease && !take.is_streaming && self.state.supports(Feature::Jobs))
         {
@@ -284,7 +285,7 @@ impl QueueReader {
         }
 
         entries.close(&mut batch.held.deliveries);
-        self.remove_expired(&mut reserved, &mut batch.held);
+        self.remove_expired(&mut reserved, batch);
         Ok(pass.fill)
     }
 
@@ -371,14 +372,17 @@ impl QueueReader {
         ControlFlow::Continue(())
     }
 
-    /// Removes the reserved messages that were found expired, and counts them in `held`.
-    fn remove_expired(&self, reserved: &mut ReservedMessages<'_>, held: &mut Held) {
+    /// Removes the reserved messages that were found expired, and counts them in `batch`.
+    fn remove_expired(&self, reserved: &mut ReservedMessages<'_>, batch: &mut Batch<'_>) {
         let expired = std::mem::take(&mut reserved.expired);
-        held.expired += count(&expired);
+        let Some(channel) = reserved.channel.filter(|_| !expired.is_empty()) else { return };
+        batch.held.expired += count(&expired);
 
-        if let Some(channel) = reserved.channel
-            && let Some(dropped) = self.settlements.remove_expired(channel, held.channel(), expired, true)
-        {
+        if batch.is_limited {
+            self.leadership.leader().skip_expired(self.node, channel, &mut expired.iter().map(|item| item.sequence));
+        }
+
+        if let Some(dropped) = self.settlements.remove_expired(channel, batch.held.channel(), expired, true) {
             // If the removal fails, the next consumer finds the messages expired again.
             dropped.forget();
         }

@@ -5,20 +5,21 @@ use std::time::Duration;
 use kubemq_broker::{Feature, Kind, WaitScope};
 use kubemq_policy::access::Action;
 use kubemq_policy::rules::parse_wait;
+use kubemq_replica::Submitted;
 
-use super::Settler;
+use super::{Held, Settler};
 use crate::{Error, validate};
 
 /// The words of the reserved names. No queue has such a name, because it has an empty segment.
 const SCOPES: [(&str, WaitScope); 3] =
     [("after", WaitScope::Message), ("key", WaitScope::Key), ("all", WaitScope::Queue)];
 
-/// A target of [`Held::requeue`](super::Held::requeue) that the caller may use.
+/// A target of [`Held::requeue`] that the caller may use.
 #[derive(Clone, Copy, Debug)]
 pub struct Destination<'a> {
     pub(super) queue: &'a str,
-    /// Set if the messages stay in their queue and wait.
-    pub(super) wait: Option<(WaitScope, Duration)>,
+    /// Set if the messages stay in their queue and wait. The duration is as the consumer wrote it.
+    wait: Option<(WaitScope, &'a str)>,
 }
 
 impl Settler<'_> {
@@ -26,7 +27,7 @@ impl Settler<'_> {
     ///
     /// # Errors
     ///
-    /// If it may not write to the queue, or a reserved name has no valid duration.
+    /// If it may not write to the queue, or the cluster cannot postpone messages yet.
     pub fn destination<'a>(self, client: &str, name: &'a str) -> Result<Destination<'a>, Error> {
         let Some((queue, scope, duration)) = split_reserved(name) else {
             self.session.check(client, Kind::Queue, name, Action::Send)?;
@@ -34,11 +35,10 @@ impl Settler<'_> {
             return Ok(Destination { queue: name, wait: None });
         };
 
-        let delay = parse_wait(duration).map_err(|problem| Error::Postponement(problem.into()))?;
         if !self.session.gateway.state().supports(Feature::Jobs) {
             return Err(Error::Postponement("that needs the new version on every node; finalize the upgrade".into()));
         }
-        Ok(Destination { queue, wait: Some((scope, delay)) })
+        Ok(Destination { queue, wait: Some((scope, duration)) })
     }
 }
 
@@ -51,13 +51,28 @@ fn split_reserved(name: &str) -> Option<(&str, WaitScope, &str)> {
 }
 
 impl Destination<'_> {
+    /// Returns whether `name` asks to postpone a message, whatever its duration.
+    #[must_use]
+    pub fn is_reserved(name: &str) -> bool {
+        split_reserved(name).is_some()
+    }
+
+    /// Returns what waits and for how long, if this is a reserved name.
+    pub(super) fn wait(self) -> Result<Option<(WaitScope, Duration)>, Error> {
+        let Some((scope, duration)) = self.wait else { return Ok(None) };
+        let delay = parse_wait(duration).map_err(|problem| Error::Postponement(problem.into()))?;
+
+        Ok(Some((scope, delay)))
+    }
+
     /// Checks that messages of the queue `source` can go there.
     ///
     /// # Errors
     ///
-    /// If the name is invalid, or is a reserved name of another queue.
+    /// If the name is invalid, or is a reserved name of another queue. After an [`Error::Postponement`], the caller must
+    /// call [`Held::nack_unpostponed`].
     pub fn check(self, source: &str) -> Result<(), Error> {
-        match self.wait {
+        match self.wait()? {
             None if self.queue.strip_prefix(source).is_some_and(|rest| rest.starts_with("..")) => Err(
                 Error::Postponement(format!("use {source}..after.30s, {source}..key.30s or {source}..all.30s").into()),
             ),
@@ -65,5 +80,23 @@ impl Destination<'_> {
             Some(_) if self.queue == source => Ok(()),
             Some(_) => Err(Error::Postponement(format!("the name must start with its own queue, {source}").into())),
         }
+    }
+}
+
+impl Held {
+    /// Nacks messages that their consumer has tried to postpone with an invalid name. Some SDKs hide the `error` and allow
+    /// no other settlement, so the messages would otherwise stay in flight for as long as their stream is open.
+    pub fn nack_unpostponed(&mut self, sequences: &[u64], error: &Error) -> Submitted {
+        let service = &self.service.0;
+        if let Some(count) = service.postponement_log.admit(service.runtime.clock.now(), self.channel()) {
+            tracing::warn!(
+                channel = self.channel(),
+                %error,
+                count,
+                "a consumer asked to try later with an invalid name, which counts as a nack; correct the consumer"
+            );
+        }
+
+        self.nack(sequences)
     }
 }

@@ -27,6 +27,7 @@ use kubemq_replica::links::Links;
 use kubemq_replica::{ClusterClock, Leadership, Proposer, Replica};
 use kubemq_runtime::Runtime;
 use kubemq_runtime::sync::SyncArc;
+use kubemq_status::LogLimiter;
 use parking_lot::Mutex;
 
 use self::closes::CloseCounts;
@@ -69,6 +70,7 @@ struct Inner {
     renewals: Renewals,
     closes: Mutex<CloseCounts>,
     timeouts: TimeoutStats,
+    postponement_log: LogLimiter,
     node: u64,
     is_strict: bool,
     runtime: Runtime,
@@ -90,6 +92,7 @@ impl Settlements {
             renewals: Renewals::default(),
             closes: Mutex::default(),
             timeouts: TimeoutStats::default(),
+            postponement_log: LogLimiter::default(),
             node: replica.node(),
             is_strict: common.is_strict,
             runtime: replica.runtime().clone(),

@@ -33,6 +33,9 @@ const LISTS_PER_STEP: usize = 1_024;
 const STEP_DELAY: Duration = Duration::from_millis(10);
 /// How many steps each scan spends on lists that expire later, to remove messages that were already settled.
 const LOOKAHEAD_STEPS: usize = 8;
+/// The settings that [`has_bounds`] looks for.
+const BOUNDS: [&str; 6] =
+    ["maxMessages", "maxBytes", "maxMessagesPerKey", "uniqueBy", "maxDeliveryRate", "maxDeliveryRatePerKey"];
 
 /// Removes expired messages from queues.
 pub(crate) struct MessageExpiry {
@@ -88,7 +91,7 @@ impl MessageExpiry {
             self.clock.sleep(until_next_second).await;
             self.catalog.wait_until_active_leader().await;
             let mut members = rules_of_members(&self.catalog, &self.rules);
-            members.retain(|rules| ["maxMessages", "maxBytes", "uniqueBy"].into_iter().any(|name| rules.uses(name)));
+            members.retain(|rules| BOUNDS.into_iter().any(|name| rules.uses(name)));
             let declared = self.rules.declared();
             let is_urgent =
                 |queue: &str| declared.contains(queue) || members.iter().any(|rules| has_bounds(rules, queue));
@@ -162,11 +165,14 @@ impl MessageExpiry {
     }
 }
 
-/// Returns whether the messages in a queue can keep others out: by their number, their size or their unique keys.
+/// Returns whether the messages in a queue can keep others out: by their number, their size or their unique keys, or by
+/// waiting ahead of them for a rate.
 fn has_bounds(rules: &RuleSet, queue: &str) -> bool {
-    rules
-        .resolve(Kind::Queue, queue)
-        .is_some_and(|it| it.max_messages.or(it.max_bytes).is_some() || it.unique_by.is_some())
+    let Some(settings) = rules.resolve(Kind::Queue, queue) else { return false };
+    let has_size = settings.max_messages.or(settings.max_bytes).or(settings.max_messages_per_key).is_some();
+    let has_rate = settings.delivery_limits.rate.or(settings.delivery_limits.rate_per_key).is_some();
+
+    has_size || has_rate || settings.unique_by.is_some()
 }
 
 /// Returns the queue that the expired messages of `queue` are moved to, or `None` if every member would drop them.

@@ -368,13 +368,20 @@ impl Settings {
     }
 }
 
-/// Parses how long a message is postponed.
+/// Parses how long a message is postponed. A wait of more than [`MAX_BACKOFF`] is shortened to that.
 ///
 /// # Errors
 ///
 /// What is wrong with the text.
 pub fn parse_wait(text: &str) -> Result<Duration, String> {
-    duration(&text.into(), Duration::ZERO..=MAX_BACKOFF)
+    let has_unit = text.parse::<f64>().is_err();
+
+    match quantities::duration(text, "seconds") {
+        // The wait often comes from a third party, whose longer one is no mistake of the consumer.
+        Ok(wait) if has_unit => Ok(wait.min(MAX_BACKOFF)),
+        Err(quantities::QuantityError::TooLong(_)) if has_unit => Ok(MAX_BACKOFF),
+        _ => duration(&text.into(), Duration::ZERO..=MAX_BACKOFF),
+    }
 }
 
 fn text(value: &Value) -> Result<String, String> {

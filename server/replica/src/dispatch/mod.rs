@@ -388,6 +388,23 @@ impl Core {
         }
     }
 
+    /// Like [`Self::mark_settling`], for reserved messages that have turned out to be expired. Their turns of the queue's
+    /// rate go to the next messages.
+    fn skip_expired(&mut self, gateway: u64, id: ChannelId, sequences: impl IntoIterator<Item = u64>) {
+        let Some(dispatch) = self.dispatch.channels.get_mut(&id) else { return };
+        for sequence in sequences {
+            dispatch.in_flight.set_settling(gateway, sequence);
+
+            // Only the node that has the message can tell that its latest turn was no delivery.
+            if let Some(pace) = &mut dispatch.pace
+                && dispatch.in_flight.is_settling(gateway, sequence)
+            {
+                pace.return_turn(sequence);
+            }
+        }
+        self.serve(id);
+    }
+
     /// Records that consumers at `gateway` hold `sequences`, either because an earlier leader delivered them or because
     /// a settlement was rejected.
     fn claim(&mut self, gateway: u64, id: ChannelId, sequences: impl IntoIterator<Item = u64>) {

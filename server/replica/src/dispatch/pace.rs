@@ -7,9 +7,13 @@ use kubemq_broker::QueueKey;
 use kubemq_policy::rules::{DeliveryLimits, Rate};
 use kubemq_runtime::FixedHashMap;
 
+use super::queue::Reserved;
+
 /// A delivery that is late by up to this many nanoseconds does not move the following ones. Timers are not exact, and a
 /// high rate needs several deliveries for each tick.
 const MAX_CATCH_UP: u64 = 10_000_000;
+/// How many of a queue's latest turns can be returned.
+const MAX_RETURNABLE_TURNS: usize = 256;
 
 /// Returns the time between two deliveries. It allows for catching up, so that no period has more than the rate's count.
 fn interval(rate: Rate) -> u64 {
@@ -27,6 +31,16 @@ pub(super) struct Pace {
     written: VecDeque<(u64, QueueKey)>,
     /// From this time on, nothing here delays a delivery.
     pub(super) obsolete_at: u64,
+    /// The queue's latest turns, oldest first, as far as their messages may still turn out to have expired.
+    returnable: VecDeque<Turn>,
+}
+
+/// One use of a queue's rate.
+struct Turn {
+    sequence: u64,
+    /// The time of the turn before it.
+    previous: Option<u64>,
+    is_returned: bool,
 }
 
 /// The rates of one queue at one moment.
@@ -55,8 +69,20 @@ impl Rates {
         last.max(self.taken_over_at).map_or(0, |last| last.saturating_add(interval(rate)))
     }
 
-    /// Counts a delivery, for which the queue and its key must be ready.
-    pub(super) fn record(self, pace: &mut Option<Box<Pace>>, key: Option<QueueKey>) {
+    /// Counts the delivery of a message, for which the queue and its key must be ready. An expired message does not count,
+    /// because no consumer gets it. Only the expiry of a copy is known here; see [`Pace::return_turn`] for the others.
+    #[inline]
+    pub(super) fn record(self, pace: &mut Option<Box<Pace>>, message: &Reserved, key: Option<QueueKey>) {
+        if let Some(copy) = &message.copy {
+            // An earlier turn of this message was a real delivery, and must not be returned.
+            if let Some(pace) = pace {
+                pace.returnable.clear();
+            }
+            if copy.expires_at != 0 && copy.expires_at < self.now {
+                return;
+            }
+        }
+
         let earliest = self.now.saturating_sub(MAX_CATCH_UP);
 
         if let Some(rate) = self.limits.rate {
@@ -64,7 +90,10 @@ impl Rates {
             debug_assert!(time <= self.now, "a delivery exceeds the rate of its queue");
 
             let pace = pace.get_or_insert_default();
-            pace.last = Some(time);
+            let previous = pace.last.replace(time);
+            if !message.is_copy() {
+                pace.add_returnable(Turn { sequence: message.sequence, previous, is_returned: false });
+            }
             pace.obsolete_at = pace.obsolete_at.max(time + interval(rate) + MAX_CATCH_UP);
         }
 
@@ -82,6 +111,25 @@ impl Rates {
 }
 
 impl Pace {
+    fn add_returnable(&mut self, turn: Turn) {
+        if self.returnable.len() == MAX_RETURNABLE_TURNS {
+            self.returnable.pop_front();
+        }
+        self.returnable.push_back(turn);
+    }
+
+    /// Takes back the latest turn of a message that no consumer got. The schedule moves back only as far as the last real
+    /// delivery, so deliveries never get closer than the rate allows.
+    pub(super) fn return_turn(&mut self, sequence: u64) {
+        if let Some(turn) = self.returnable.iter_mut().rfind(|turn| turn.sequence == sequence) {
+            turn.is_returned = true;
+        }
+
+        while let Some(turn) = self.returnable.pop_back_if(|turn| turn.is_returned) {
+            self.last = turn.previous;
+        }
+    }
+
     fn forget_keys_before(&mut self, time: u64) {
         while let Some((last, key)) = self.written.pop_front_if(|(last, _)| *last < time) {
             if self.last_by_key.get(&key) == Some(&last) {

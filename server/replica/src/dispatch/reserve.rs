@@ -106,12 +106,13 @@ impl ChannelDispatch {
                 Lookup::Found(location) => {
                     let may_be_redelivered = self.delivered.contains(&sequence)
                         || conditions.takeover.is_some_and(|takeover| takeover.follows(&location));
-                    into.push(Reserved { may_be_redelivered, ..Reserved::new(channel.id(), sequence, &location) });
+                    let message = Reserved { may_be_redelivered, ..Reserved::new(channel.id(), sequence, &location) };
                     let is_new = self.in_flight.insert(demand.gateway, sequence);
                     debug_assert!(is_new, "message {sequence} was reserved while it was in flight");
 
                     let lane = self.lists.as_ref().and_then(|lists| lists.lanes.lane_of(location.copy?.order()));
-                    conditions.rates.record(&mut self.pace, lane);
+                    conditions.rates.record(&mut self.pace, &message, lane);
+                    into.push(message);
                 }
                 Lookup::Evicted(block) => {
                     // Keep the message ready until the block is loaded.

@@ -156,7 +156,7 @@ pub enum Notification {
     /// A message is too large for its consumer.
     #[prost(message, tag = "9")]
     SkipOversized(Oversized),
-    /// A settlement of these messages is in progress.
+    /// A settlement of these messages is in progress. If they are undelivered, they have expired.
     #[prost(message, tag = "10")]
     Settling(Messages),
     /// The sender's consumers hold these messages again.
@@ -479,7 +479,7 @@ pub struct Messages {
     pub channel: u64,
     #[prost(uint64, repeated, tag = "2")]
     pub sequences: Vec<u64>,
-    /// In a release: whether it is certain that no consumer has seen them.
+    /// In a release or a settlement: whether it is certain that no consumer has seen them.
     #[prost(bool, tag = "3")]
     pub is_undelivered: bool,
 }

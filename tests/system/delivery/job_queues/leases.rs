@@ -239,3 +239,33 @@ async fn leases_outlive_their_node_and_the_leader() {
     assert!(Via::Query.act(restarted, "ack", orphaned.receipt()).await);
     worker.take_expected("a2").await;
 }
+
+#[tokio::test]
+async fn the_processing_timeout_of_another_rule_ends_a_longer_lease() {
+    let server = Server::start().await;
+    set_rule([&server], "jobs.*", &json!({"processingTimeout": "1s"})).await;
+    set_rule([&server], "jobs.a", &json!({"lease": "1h"})).await;
+    send_jobs(&server, "jobs.a", &["a1"]).await;
+
+    lease_through_rest(&server, "jobs.a").await;
+    assert_eq!(lease_through_rest(&server, "jobs.a").await.receive_count, 2);
+}
+
+#[tokio::test]
+async fn a_leader_that_wakes_from_a_freeze_leaves_time_for_renewals() {
+    const LEASE: Duration = Duration::from_secs(3);
+    const GRACE_PERIOD: Duration = Duration::from_secs(2);
+
+    let server = Server::start().await;
+    set_rule([&server], "q", &json!({"lease": "3s"})).await;
+    send_jobs(&server, "q", &["a1"]).await;
+
+    // The end of the first lease shows that the grace period after the start is over.
+    lease_through_rest(&server, "q").await;
+    lease_through_rest(&server, "q").await;
+    let began = now();
+    server.freeze(LEASE).await;
+
+    lease_through_rest(&server, "q").await;
+    assert!(now().since(began) >= LEASE + GRACE_PERIOD, "the lease ended after {:?}", now().since(began));
+}

@@ -258,3 +258,34 @@ async fn a_full_key_is_rejected_at_every_node_and_the_others_still_send() {
     worker.ack(&held).await;
     assert_eq!(client.send(job("q", "acme4")).await.error, "");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expired_messages_use_up_no_turns_of_a_rate() {
+    let cluster = Cluster::start().await;
+    let leader = cluster.leader().await;
+    let (at_leader, at_follower) = (&cluster.nodes[leader], followers(&cluster, leader)[0]);
+
+    for (server, rule) in [
+        (at_leader, json!({"maxDeliveryRate": "1/h"})),
+        (at_follower, json!({"maxDeliveryRate": "1/h"})),
+        (at_follower, json!({"fairBy": TENANT, "maxDeliveryRatePerKey": "1/h"})),
+    ] {
+        let queue = unique("expiring");
+        let client = Client::connect(&server.grpc()).await;
+        let mut worker = Worker::connect(server, &queue).await;
+        let before = if rule["fairBy"].is_null() { json!({"maxInFlight": 9}) } else { json!({"fairBy": TENANT}) };
+        set_rule(&cluster.nodes, &queue, &before).await;
+
+        // Without a rate, expired messages are left to consumers for some seconds. The delay outlasts the TTL.
+        let policy = Some(QueueMessagePolicy { expiration_seconds: 1, ..QueueMessagePolicy::default() });
+        let expiring = QueueMessage { policy, ..job(&queue, "a1") };
+        client.fill_with([expiring.clone(), expiring, job(&queue, "a2"), job(&queue, "a3")]).await;
+        let policy = Some(QueueMessagePolicy { delay_seconds: 2, ..QueueMessagePolicy::default() });
+        client.fill_with([QueueMessage { policy, ..job("timer", "1") }]).await;
+        Worker::connect(server, "timer").await.finish(1).await;
+
+        set_rule(&cluster.nodes, &queue, &rule).await;
+        worker.take_expected("a2").await;
+        worker.assert_gets_nothing().await;
+    }
+}

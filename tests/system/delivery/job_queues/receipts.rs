@@ -2,15 +2,17 @@
 
 use kubemq_proto::kubemq::QueuesDownstreamRequestType::{AckAll, NAckAll, ReQueueAll};
 use kubemq_proto::kubemq::request::RequestType;
+use kubemq_proto::kubemq::subscribe::SubscribeType;
 use kubemq_proto::kubemq::{QueuesDownstreamRequest, Request};
 use kubemq_tests::api::Api;
 use kubemq_tests::client::{MANAGEMENT_CHANNEL, attributes, unique};
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::operator::{kubemq, printed};
-use kubemq_tests::pubsub::request;
+use kubemq_tests::pubsub::{executed, request};
 use kubemq_tests::rest::Rest;
 use kubemq_tests::small_disk::SmallDisk;
-use kubemq_tests::{Client, Options, Server, connected_with, settle, test_on_file_systems};
+use kubemq_tests::wait::WAIT_TIMEOUT;
+use kubemq_tests::{Client, Options, Server, connected_with, settle, test_on_file_systems, wait_until};
 use serde_json::{Value, json};
 
 use super::{RECEIPT_TAG, TENANT, Worker, send_jobs, set_rule};
@@ -281,4 +283,52 @@ async fn a_receipt_needs_the_right_to_read_its_queue() {
     }
 
     assert!(Via::Query.act(&server, "ack", &receipt).await);
+}
+
+#[tokio::test]
+async fn a_stopping_node_takes_receipts_for_as_long_as_it_waits_for_jobs() {
+    let (mut server, client) = connected_with(Options::of(&["shutdown.graceSeconds=600"])).await;
+    set_rule([&server], "q", &json!({"lease": "1h"})).await;
+    send_jobs(&server, "q", &["a1", "a2", "a3", "a4", "a5"]).await;
+    let mut worker = Worker::connect(&server, "q").await;
+    let (_, jobs) = worker.stream.hold("q", 5).await;
+
+    server.terminate();
+    server.wait_for_log("waiting for consumers to settle").await;
+    for (via, jobs) in Via::ALL.into_iter().zip(jobs.chunks(2)) {
+        assert!(via.act(&server, "extend", &jobs[0].tags[RECEIPT_TAG]).await);
+        assert!(via.act(&server, "ack", &jobs[0].tags[RECEIPT_TAG]).await);
+        assert!(via.act(&server, "nack", &jobs[1].tags[RECEIPT_TAG]).await);
+    }
+
+    for channel in [MANAGEMENT_CHANNEL, "other"] {
+        let status = client.send_request(request(RequestType::Query, channel, "x", 60_000)).await.unwrap_err();
+        assert_eq!(status.code(), tonic::Code::Unavailable, "{status}");
+        assert!(status.message().contains("shutdown mode"), "{status}");
+    }
+
+    assert!(Via::Rest.act(&server, "ack", &jobs[4].tags[RECEIPT_TAG]).await);
+    server.wait_exit(WAIT_TIMEOUT).await;
+}
+
+#[tokio::test]
+async fn a_node_that_no_longer_takes_receipts_responds_with_status_503() {
+    let (server, client) = connected_with(Options::default()).await;
+    let receipt = json!({"receipt": lease_first_message(&server).await});
+    let mut responder = client.requests(SubscribeType::Queries, "slow", "").await;
+
+    // A query in progress keeps the port open.
+    let query = client.send_request(request(RequestType::Query, "slow", "x", 60_000));
+    let stop = async {
+        let query = responder.next().await;
+        server.terminate();
+
+        let status = wait_until("an extension to be rejected", WAIT_TIMEOUT, async || {
+            Some(Rest::new(server.rest()).post("/queue/extend", &receipt).await.status).filter(|status| *status != 200)
+        });
+        assert_eq!(status.await, 503);
+        client.send_response(executed(&query)).await.unwrap();
+    };
+
+    tokio::join!(query, stop).0.unwrap();
 }

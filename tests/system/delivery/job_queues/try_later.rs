@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use kubemq_proto::kubemq::{QueueMessage, StreamQueueMessagesRequest, StreamRequestType};
+use kubemq_proto::kubemq::{QueueMessage, StreamRequestType};
+use kubemq_tests::api::Api;
 use kubemq_tests::client::{attributes, legacy_receive, legacy_request, unique};
 use kubemq_tests::cluster::Cluster;
-use kubemq_tests::{Client, Options, Server, connected_with, now};
+use kubemq_tests::{Options, Server, connected_with, now};
 use serde_json::json;
 
 use super::{TENANT, Worker, followers, job, send_jobs, set_rule, wait_for_deliveries};
@@ -148,31 +149,43 @@ async fn postponing_needs_only_the_right_to_read() {
 }
 
 #[tokio::test]
-async fn a_bad_name_is_rejected_and_the_message_stays_in_flight() {
+async fn a_bad_name_is_rejected_and_counts_as_a_nack() {
     let server = Server::start().await;
-    send_jobs(&server, "q", &["a1", "a2"]).await;
+    set_rule([&server], "q", &json!({"fairBy": TENANT, "maxInFlightPerKey": 1})).await;
+    send_jobs(&server, "q", &["a1"]).await;
     let mut worker = Worker::connect(&server, "q").await;
-    let job = worker.take_expected("a1").await;
-    let mut legacy = Client::connect(&server.grpc()).await.stream().await;
-    legacy.round_trip(legacy_receive("q", 3600, 120)).await;
 
     let cases = [
         ("q..after", "cannot postpone the message"),
         ("q..after.soon", "is not a duration"),
         ("q..key.30", "needs a unit"),
-        ("q..all.25h", "is not between"),
+        ("q..key.Sat, 09 Jan 2027 16:00:00 GMTs", "is not a duration"),
         ("other..after.1s", "must start with its own queue, q"),
         ("q..later.1s", "use q..after.30s"),
     ];
     for (name, cause) in cases {
+        let job = worker.take_expected("a1").await;
         let error = worker.stream.round_trip(job.requeue_request(name)).await.error;
         assert!(error.contains(cause), "{name}: {error}");
 
+        let mut legacy = worker.client.stream().await;
+        legacy.round_trip(legacy_receive("q", 3600, 120)).await;
         let error = legacy.round_trip(legacy_request(StreamRequestType::ResendMessage, name)).await.error;
         assert!(error.contains(cause), "{name}: {error}");
     }
 
-    let ack = StreamQueueMessagesRequest { ref_sequence: 2, ..legacy_request(StreamRequestType::AckMessage, "q") };
-    assert_eq!(legacy.round_trip(ack).await.error, "");
-    assert_eq!(worker.stream.active_offsets(&job.transaction).await, [1]);
+    assert_eq!(worker.take_expected("a1").await.receive_count(), 13);
+    server.wait_for_log("asked to try later with an invalid name").await;
+}
+
+#[tokio::test]
+async fn a_wait_of_more_than_a_day_is_accepted() {
+    let server = Server::start().await;
+    send_jobs(&server, "q", &["a1", "a2"]).await;
+
+    postpone(&server, Stream::Downstream, "q", "q..after.25h").await;
+    postpone(&server, Stream::Legacy, "q", "q..after.9999999999s").await;
+
+    Api::of(&server).get_when("/channels/queues/q", |queue| queue["backingOff"] == 2).await;
+    Worker::connect(&server, "q").await.assert_gets_nothing().await;
 }

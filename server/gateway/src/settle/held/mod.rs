@@ -579,8 +579,10 @@ impl Held {
     /// Moves the messages to the queue `to` as new messages. It may be the queue that they came from. A reserved name
     /// [postpones](Self::postpone) them instead.
     pub fn requeue(&mut self, sequences: &[u64], to: Destination<'_>) -> Submitted {
-        if let Some((scope, delay)) = to.wait {
-            return self.postpone(sequences, scope, delay);
+        match to.wait() {
+            Ok(Some((scope, delay))) => return self.postpone(sequences, scope, delay),
+            Err(error) => return self.nack_unpostponed(sequences, &error),
+            Ok(None) => {}
         }
 
         self.spans.settle(sequences, "requeue");

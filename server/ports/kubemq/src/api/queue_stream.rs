@@ -397,11 +397,24 @@ impl QueueStream {
         let StreamState::Active { held, sequence, .. } = &mut self.state else {
             return self.send_error(ids, &Rejection::NothingToSend).await;
         };
-        if let Err(error) = to.check(held.channel()) {
-            return self.send_error(ids, &send_failure(error)).await;
+
+        match to.check(held.channel()) {
+            Ok(()) => {
+                let moved = held.requeue(&[*sequence], to);
+                self.settle(ids, moved, Rejection::SendFailed).await
+            }
+            Err(error @ Error::Postponement(_)) => {
+                let outcomes = held.nack_unpostponed(&[*sequence], &error).await;
+                if outcomes.is_ok_and(|outcomes| outcomes.iter().any(is_rejected)) {
+                    // The end of the stream then releases it.
+                    held.restore(&[*sequence]);
+                }
+
+                self.state = StreamState::Finished;
+                self.end(ids, Some(&error.into())).await
+            }
+            Err(error) => self.send_error(ids, &send_failure(error)).await,
         }
-        let moved = held.requeue(&[*sequence], to);
-        self.settle(ids, moved, Rejection::SendFailed).await
     }
 
     async fn replace(&mut self, ids: RequestRef, modified: QueueMessage) -> Step {
@@ -518,7 +531,6 @@ fn send_failure(error: Error) -> Rejection {
     match error {
         Error::QueueFull
         | Error::KeyFull(_)
-        | Error::Postponement(_)
         | Error::Quota(_)
         | Error::LargerThanQueue(_)
         | Error::TooManyKeys

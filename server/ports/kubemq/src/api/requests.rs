@@ -9,6 +9,7 @@ use kubemq_proto::strings::Rejection;
 use kubemq_proto::validate::MANAGEMENT_CHANNEL;
 use kubemq_status::traffic::Side;
 
+use super::leases::LeaseCall;
 use super::{Api, validate};
 
 /// A lower TTL always counts as seconds, so that the cache works for the Go and Java clients that send those.
@@ -21,7 +22,13 @@ impl Api<'_> {
     ///
     /// If the request is invalid or not allowed, or no response arrived in time.
     pub async fn request(self, request: Request) -> Result<Response, Rejection> {
-        if request.channel == MANAGEMENT_CHANNEL {
+        let is_management = request.channel == MANAGEMENT_CHANNEL;
+        let uses_receipt = is_management && LeaseCall::named(&request.metadata).is_some();
+        if self.session.caller.is_limited_to_receipts && !uses_receipt {
+            return Err(Rejection::Shutdown);
+        }
+
+        if is_management {
             // Boxed, so that its large future is not part of every request.
             return Box::pin(self.manage(request)).await;
         }

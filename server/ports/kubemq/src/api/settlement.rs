@@ -135,6 +135,16 @@ fn settle(
 ) -> RequestEffect {
     let mut rejection = None;
     let settling = transaction.settle(session, |held| {
+        let invalid_name = to.zip(held.as_deref()).and_then(|(to, held)| to.check(held.channel()).err());
+        if let Some(error @ Error::Postponement(_)) = invalid_name
+            && let (sequences, _) = select(held.as_deref(), SettleAction::Nack, range, None)
+            && let Some(&first) = sequences.first()
+        {
+            let submitted = held?.nack_unpostponed(&sequences, &error);
+            rejection = Some(Rejection::RequeueFailed(first, Box::new(error.into())));
+            return Some((sequences, submitted));
+        }
+
         let sequences;
         (sequences, rejection) = select(held.as_deref(), action, range, to);
         if sequences.is_empty() {

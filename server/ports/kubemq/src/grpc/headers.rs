@@ -42,13 +42,15 @@ impl<'a> CallHead<'a> {
         }
     }
 
-    fn class(&self) -> CallClass {
+    pub(crate) fn class(&self) -> CallClass {
         match self.method {
             Some(
                 "SendQueueMessage" | "SendQueueMessagesBatch" | "QueuesUpstream" | "SendEvent" | "SendEventsStream",
             ) => CallClass::Sending,
             Some("QueuesDownstream") => CallClass::Settling,
-            Some("SendRequest" | "SubscribeToRequests") => CallClass::RequestResponse,
+            Some("ExtendLease" | "AckLease" | "NackLease") => CallClass::Receipt,
+            Some("SendRequest") => CallClass::Request,
+            Some("SubscribeToRequests") => CallClass::Responder,
             Some("SendResponse") => CallClass::Response,
             // The command line finds the management port with it.
             Some("Ping") => CallClass::Ping,

@@ -10,7 +10,7 @@ use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
-use kubemq_access::{CallGuard, ConnectionInfo};
+use kubemq_access::{CallClass, CallGuard, ConnectionInfo};
 use kubemq_gateway::Session;
 use kubemq_proto::strings::Rejection;
 use kubemq_runtime::Instant;
@@ -75,6 +75,10 @@ async fn admit<F: Future<Output = Response>>(
     upgrade::move_token_to_header(&mut parts);
     let session = match session_for(rest, &parts).await {
         Ok(session) => session,
+        // A worker must be able to tell this from a malformed receipt, and try another node.
+        Err(rejection @ Rejection::Shutdown) if call_head(rest, &parts).class() == CallClass::Receipt => {
+            return envelope::error_response(StatusCode::SERVICE_UNAVAILABLE, &rejection.to_string());
+        }
         Err(rejection) => return rejection_response(rejection),
     };
     parts.extensions.insert(ExpiresAt(session.caller.credentials_expire_at));
@@ -86,15 +90,19 @@ async fn admit<F: Future<Output = Response>>(
 }
 
 async fn session_for(rest: &Rest, parts: &Parts) -> Result<Session, Rejection> {
-    let head = CallHead {
+    let head = call_head(rest, parts);
+    let peer = parts.extensions.get::<ConnectionInfo>().map_or_else(Cow::default, Cow::Borrowed);
+
+    rest.admission.admit(&head.incoming(&rest.admission.security, &peer)).await
+}
+
+fn call_head<'a>(rest: &'a Rest, parts: &'a Parts) -> CallHead<'a> {
+    CallHead {
         method: rest.methods.get(parts.uri.path()).copied(),
         headers: &parts.headers,
         // A CORS preflight carries no credentials. It goes no further than the CORS layer.
         is_public: parts.method == Method::OPTIONS,
-    };
-    let peer = parts.extensions.get::<ConnectionInfo>().map_or_else(Cow::default, Cow::Borrowed);
-
-    rest.admission.admit(&head.incoming(&rest.admission.security, &peer)).await
+    }
 }
 
 /// Returns the response to a call that was not admitted.

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use axum::Extension;
 use axum::extract::{OriginalUri, State};
+use axum::http::StatusCode;
+use kubemq_gateway::Error;
 use kubemq_gateway::stream::Ended;
 use kubemq_proto::kubemq::{
     AckAllQueueMessagesRequest, QueueMessage, QueueMessagesBatchRequest, QueuesInfoRequest,
@@ -14,7 +16,7 @@ use kubemq_runtime::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::Rest;
-use super::envelope::{RestResult, ok, ok_settling, ok_with_reservation};
+use super::envelope::{RestResult, error_response, ok, ok_settling, ok_with_reservation};
 use super::flushes::FlushCounter;
 use super::idempotency::{Idempotent, ok_sent};
 use super::middleware::Admitted;
@@ -69,8 +71,13 @@ pub(super) async fn use_receipt(
     Admitted(session): Admitted,
     Json(request): Json<LeaseRequest>,
 ) -> RestResult {
-    let response = session.kubemq().use_receipt(&request.client_id, call, &request).await;
-    Ok(ok(response.map_err(Rejection::from)?))
+    match session.kubemq().use_receipt(&request.client_id, call, &request).await {
+        Ok(response) => Ok(ok(response)),
+        Err(error @ (Error::Unavailable(_) | Error::Unconfirmed)) => {
+            Ok(error_response(StatusCode::SERVICE_UNAVAILABLE, &Rejection::from(error).to_string()))
+        }
+        Err(error) => Err(Rejection::from(error).into()),
+    }
 }
 
 pub(super) async fn ack_all(

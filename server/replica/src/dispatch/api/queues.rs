@@ -47,6 +47,11 @@ impl Queues<'_> {
         self.0.lock().release_undelivered(gateway, channel, sequences);
     }
 
+    /// Records that reserved messages have expired and are being removed. They do not count against a rate.
+    pub fn skip_expired(&self, gateway: u64, channel: ChannelId, sequences: impl IntoIterator<Item = u64>) {
+        self.0.lock().skip_expired(gateway, channel, sequences);
+    }
+
     /// Returns how many messages of a queue are stored and not in flight, or `None` if this node does not deliver.
     pub(crate) fn ready_count(&self, channel: ChannelId) -> Option<u64> {
         let core = self.0.lock();

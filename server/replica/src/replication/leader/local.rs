@@ -57,6 +57,10 @@ impl Leader for Local {
         self.shared_state.queues().skip_oversized(channel, sequence, bytes);
     }
 
+    fn skip_expired(&self, gateway: u64, channel: ChannelId, sequences: Ascending<'_>) {
+        self.shared_state.queues().skip_expired(gateway, channel, sequences);
+    }
+
     fn mark_settling(&self, gateway: u64, channel: ChannelId, sequences: Ascending<'_>) {
         self.shared_state.queues().mark_settling(gateway, channel, sequences);
     }

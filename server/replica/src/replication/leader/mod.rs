@@ -58,6 +58,10 @@ pub trait Leader: Send + Sync + 'static {
     /// again under the next leader.
     fn mark_settling(&self, gateway: u64, channel: ChannelId, sequences: Ascending<'_>);
 
+    /// Like [`Leader::mark_settling`], for reserved messages that are removed because they have expired. They do not count
+    /// against their queue's rate.
+    fn skip_expired(&self, gateway: u64, channel: ChannelId, sequences: Ascending<'_>);
+
     /// Reports that consumers at `gateway` hold these messages.
     fn claim(&self, gateway: u64, channel: ChannelId, sequences: Ascending<'_>);
 

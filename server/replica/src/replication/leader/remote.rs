@@ -142,6 +142,15 @@ impl Leader for Remote {
         self.link.notify(Notification::SkipOversized(Oversized { channel: channel.0, sequence, bytes }));
     }
 
+    fn skip_expired(&self, gateway: u64, channel: ChannelId, sequences: Ascending<'_>) {
+        debug_assert_eq!(gateway, self.node, "a link carries only the settlements of its own node");
+
+        let sequences: Vec<u64> = sequences.collect();
+        self.shared_state.queues().mark_settling(gateway, channel, sequences.iter().copied());
+        self.link
+            .notify(Notification::Settling(Messages { is_undelivered: true, ..Messages::new(channel, sequences) }));
+    }
+
     fn mark_settling(&self, gateway: u64, channel: ChannelId, sequences: Ascending<'_>) {
         debug_assert_eq!(gateway, self.node, "a link carries only the settlements of its own node");
 

@@ -74,6 +74,9 @@ impl ServedFollower {
             Notification::SkipOversized(Oversized { channel, sequence, bytes }) => {
                 local.skip_oversized(ChannelId(channel), sequence, bytes);
             }
+            Notification::Settling(Messages { channel, sequences, is_undelivered: true }) => {
+                local.skip_expired(node, ChannelId(channel), &mut sequences.into_iter());
+            }
             Notification::Settling(messages) => {
                 local.mark_settling(node, messages.channel(), &mut messages.sequences.into_iter());
             }

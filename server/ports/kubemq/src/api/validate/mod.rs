@@ -6,6 +6,7 @@ use std::time::Duration;
 use kubemq_formats::RequestKind;
 use kubemq_formats::names::is_return_queue;
 use kubemq_gateway::Identity;
+use kubemq_gateway::settle::Destination;
 use kubemq_gateway::validate::{
     is_plain_in_client_id, queue_message, queue_name, queue_source, stored_subscriber_names, subscriber_names,
 };
@@ -138,6 +139,7 @@ pub(super) fn stream(request: &StreamQueueMessagesRequest, limits: &QueueLimits)
         Ok(StreamRequestType::ModifyVisibility) => {
             Ok(StreamStep::ModifyVisibility(visibility(request.visibility_seconds, limits)?))
         }
+        Ok(StreamRequestType::ResendMessage) if Destination::is_reserved(&request.channel) => Ok(StreamStep::Resend),
         Ok(StreamRequestType::ResendMessage) => Ok(queue_name(&request.channel).map(|()| StreamStep::Resend)?),
         Ok(StreamRequestType::SendModifiedMessage) => {
             let message = request.modified_message.clone().ok_or(Rejection::NoModifiedMessage)?;
