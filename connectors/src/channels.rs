@@ -224,7 +224,7 @@ pub fn pattern(kind: &str) -> Option<Pattern> {
         "queue" | "queue_stream" => Some(Pattern::Queue),
         "command" => Some(Pattern::Commands),
         "query" => Some(Pattern::Queries),
-        name => Pattern::ALL.into_iter().find(|pattern| pattern.name() == name),
+        name => Pattern::NATIVE.into_iter().find(|pattern| pattern.name() == name),
     }
 }
 

@@ -459,7 +459,7 @@ mod tests {
 
     #[test]
     fn each_pattern_is_a_target() {
-        for pattern in Pattern::ALL {
+        for pattern in Pattern::NATIVE {
             let values =
                 Values::check(&[channels::target(pattern).fields], [("channel", "orders.{tags.region}")]).unwrap();
             assert!(Channel::new(Arc::new(MemoryBroker::default()), pattern, &values).is_ok(), "{pattern:?}");

@@ -25,6 +25,10 @@ const BINDINGS: &str = "bindings:
 
 /// One command a line. The file explains the format.
 const SCRIPT: &str = include_str!("with_token.txt");
+const DEFINITIONS: &str = r#"{
+    "exchanges": [{"name": "x", "vhost": "/", "type": "fanout", "durable": true}],
+    "queues": [{"name": "declared", "vhost": "/", "durable": true}]
+}"#;
 
 /// Returns the lines of the script, each as its expectation and its command.
 fn steps() -> impl Iterator<Item = (&'static str, &'static str)> {
@@ -89,6 +93,7 @@ async fn every_command_works_with_a_token() {
     let cluster = Cluster::start_with(&with_policy(POLICY, &[&admins, "authentication.requireClientId=true"])).await;
     let shell = Shell { server: &cluster.nodes[0], directory: tempfile::tempdir().unwrap() };
     std::fs::write(shell.directory.path().join("bindings.yaml"), BINDINGS).unwrap();
+    std::fs::write(shell.directory.path().join("definitions.json"), DEFINITIONS).unwrap();
 
     let (_, peer_address) = cluster.peers[1].split_once('=').unwrap();
     for (expectation, line) in steps() {

@@ -15,14 +15,14 @@ pub use self::manual::files;
 /// Returns the descriptions of all sources.
 #[must_use]
 pub fn sources() -> Vec<&'static KindInfo> {
-    let channels = Pattern::ALL.into_iter().map(channels::source);
+    let channels = Pattern::NATIVE.into_iter().map(channels::source);
     channels.chain(REGISTRY.sources.built.iter().map(|kind| &kind.about)).collect()
 }
 
 /// Returns the descriptions of all targets.
 #[must_use]
 pub fn targets() -> Vec<&'static KindInfo> {
-    let channels = Pattern::ALL.into_iter().map(channels::target);
+    let channels = Pattern::NATIVE.into_iter().map(channels::target);
     channels.chain(REGISTRY.targets.built.iter().map(|kind| &kind.about)).collect()
 }
 
