@@ -5,16 +5,15 @@ use std::time::Duration;
 use kubemq_broker::{Feature, Kind, WaitScope};
 use kubemq_policy::access::Action;
 use kubemq_policy::rules::parse_wait;
-use kubemq_replica::Submitted;
 
-use super::{Held, Settler};
+use super::Settler;
 use crate::{Error, validate};
 
 /// The words of the reserved names. No queue has such a name, because it has an empty segment.
 const SCOPES: [(&str, WaitScope); 3] =
     [("after", WaitScope::Message), ("key", WaitScope::Key), ("all", WaitScope::Queue)];
 
-/// A target of [`Held::requeue`] that the caller may use.
+/// A target of [`Held::requeue`](super::Held::requeue) that the caller may use.
 #[derive(Clone, Copy, Debug)]
 pub struct Destination<'a> {
     pub(super) queue: &'a str,
@@ -70,7 +69,7 @@ impl Destination<'_> {
     /// # Errors
     ///
     /// If the name is invalid, or is a reserved name of another queue. After an [`Error::Postponement`], the caller must
-    /// call [`Held::nack_unpostponed`].
+    /// call [`Held::nack_unpostponed`](super::Held::nack_unpostponed).
     pub fn check(self, source: &str) -> Result<(), Error> {
         match self.wait()? {
             None if self.queue.strip_prefix(source).is_some_and(|rest| rest.starts_with("..")) => Err(
@@ -80,23 +79,5 @@ impl Destination<'_> {
             Some(_) if self.queue == source => Ok(()),
             Some(_) => Err(Error::Postponement(format!("the name must start with its own queue, {source}").into())),
         }
-    }
-}
-
-impl Held {
-    /// Nacks messages that their consumer has tried to postpone with an invalid name. Some SDKs hide the `error` and allow
-    /// no other settlement, so the messages would otherwise stay in flight for as long as their stream is open.
-    pub fn nack_unpostponed(&mut self, sequences: &[u64], error: &Error) -> Submitted {
-        let service = &self.service.0;
-        if let Some(count) = service.postponement_log.admit(service.runtime.clock.now(), self.channel()) {
-            tracing::warn!(
-                channel = self.channel(),
-                %error,
-                count,
-                "a consumer asked to try later with an invalid name, which counts as a nack; correct the consumer"
-            );
-        }
-
-        self.nack(sequences)
     }
 }

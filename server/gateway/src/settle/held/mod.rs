@@ -2,6 +2,7 @@
 
 mod leased;
 mod reject;
+mod unpostponed;
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
