@@ -164,7 +164,12 @@ async fn run(mut reader: Reader) {
     connection.publisher.abandon();
 
     match end {
-        End::Closed => drop(clock.timeout(CLOSE_TIMEOUT, output.written(output.close(ConnectionCloseOk))).await),
+        End::Closed => {
+            clock.timeout(CLOSE_TIMEOUT, output.written(output.close(ConnectionCloseOk))).await.ok();
+
+            // The client hangs up first. amqp091-go reports an error if the end of the stream overtakes its own close.
+            clock.timeout(CLOSE_TIMEOUT, reader.input.discard_all()).await.ok();
+        }
         End::Failed(error) => {
             reader.log_failure(&error);
             connection.fail(error.clone());
