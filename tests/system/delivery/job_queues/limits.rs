@@ -263,7 +263,8 @@ async fn a_full_key_is_rejected_at_every_node_and_the_others_still_send() {
 async fn expired_messages_use_up_no_turns_of_a_rate() {
     let cluster = Cluster::start().await;
     let leader = cluster.leader().await;
-    let (at_leader, at_follower) = (&cluster.nodes[leader], followers(&cluster, leader)[0]);
+    let at_leader = &cluster.nodes[leader];
+    let at_follower = followers(&cluster, leader)[0];
 
     for (server, rule) in [
         (at_leader, json!({"maxDeliveryRate": "1/h"})),

@@ -135,7 +135,7 @@ impl Sender<'_> {
             session.record_send(client, Kind::Exchange, exchange);
         } else {
             for (_, queue) in routed.queues {
-                // Whoever knows the random name of a queue may reply to it.
+                // Any client that knows the random name of a queue may reply to it.
                 if is_server_named_queue(queue) {
                     session.check_may_change()?;
                 } else {

@@ -13,7 +13,7 @@ const BATCH_ITEMS: usize = 100;
 /// RabbitMQ exports the bindings of an internal exchange, but not the exchange.
 const UNLISTED_EXCHANGE_ADVICE: &str = "exports leave internal exchanges out, so add it to the file";
 
-/// One pass over the topologies of a file.
+/// One run through the topologies of a file.
 pub(super) struct Pass<'a> {
     pub broker: &'a Management,
     /// It is a dry run unless this says `applied`.
