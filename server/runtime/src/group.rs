@@ -49,6 +49,7 @@ struct RunQueue {
 enum Ready {
     New(&'static str, BoxFuture<'static, ()>),
     Woken(usize),
+    End,
 }
 
 struct Member {
@@ -80,6 +81,11 @@ impl GroupHandle {
     /// Adds a member. If it panics, that is logged and the others go on.
     pub fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) {
         self.push(Ready::New(name, future));
+    }
+
+    /// Completes the group, although members are left.
+    pub fn end(&self) {
+        self.push(Ready::End);
     }
 
     fn push(&self, ready: Ready) {
@@ -158,6 +164,7 @@ impl Future for Group {
             let index = match self.handle.poll_pop(cx) {
                 Poll::Ready(Ready::New(name, future)) => self.insert(name, future),
                 Poll::Ready(Ready::Woken(index)) => index,
+                Poll::Ready(Ready::End) => return Poll::Ready(()),
                 Poll::Pending if self.free_indexes.len() == self.members.len() => return Poll::Ready(()),
                 Poll::Pending => return Poll::Pending,
             };
@@ -175,6 +182,20 @@ impl Future for Group {
             drop(ready!(coop::poll_proceed(cx)));
         }
     }
+}
+
+/// Lets the members that are ready run first. Unlike [`yield_now`], it does not wait for other tasks.
+pub async fn yield_to_members() {
+    let mut has_yielded = false;
+
+    std::future::poll_fn(|cx| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 impl Drop for Group {

@@ -17,30 +17,40 @@ pub type FixedHashSet<K> = std::collections::HashSet<K, BuildHasherDefault<Fixed
 pub struct FixedHasher(u64);
 
 impl FixedHasher {
+    #[inline]
     fn add(&mut self, word: u64) {
         self.0 = (self.0.rotate_left(5) ^ word).wrapping_mul(0x517C_C1B7_2722_0A95);
     }
 }
 
 impl Hasher for FixedHasher {
+    #[inline]
     fn finish(&self) -> u64 {
         // The multiplication leaves the low bits poorly mixed, and hash maps use them to pick buckets.
         self.0 ^ (self.0 >> 32)
     }
 
+    #[inline]
     fn write(&mut self, bytes: &[u8]) {
         let (words, rest) = bytes.as_chunks::<8>();
         for word in words {
             self.add(u64::from_le_bytes(*word));
         }
-        let mut last = [0_u8; 8];
-        for (to, from) in last.iter_mut().zip(rest) {
-            *to = *from;
-        }
-        self.add(u64::from_le_bytes(last));
+        self.add(rest.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte)));
         self.add(bytes.len() as u64);
     }
 
+    #[inline]
+    fn write_u8(&mut self, byte: u8) {
+        self.add(byte.into());
+    }
+
+    #[inline]
+    fn write_usize(&mut self, word: usize) {
+        self.add(word as u64);
+    }
+
+    #[inline]
     fn write_u64(&mut self, word: u64) {
         self.add(word);
     }

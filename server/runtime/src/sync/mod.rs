@@ -5,7 +5,9 @@
 
 pub use tokio::sync::{Mutex, MutexGuard, Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
+mod seldom;
 mod sync_arc;
 pub mod watch;
 
+pub use self::seldom::Seldom;
 pub use self::sync_arc::SyncArc;

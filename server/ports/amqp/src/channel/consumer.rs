@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kubemq_gateway::Error;
 use kubemq_gateway::settle::Held;
-use kubemq_runtime::sync::oneshot;
+use kubemq_runtime::sync::{Seldom, oneshot};
 
 use super::deliveries::{Credit, Deliveries, Recipient};
 use super::source::{Source, is_transient};
@@ -47,7 +47,7 @@ impl Consumer {
     pub(super) async fn run(self, stopping: oneshot::Receiver<()>) {
         let connection = self.deliveries.connection();
         let deleted = connection.amqp.gateway().state().deleted(self.recorded.queue.id);
-        let mut ended = pin!(async {
+        let mut ended = Seldom::new(async {
             tokio::select! {
                 biased;
                 _ = stopping => {}

@@ -7,74 +7,50 @@ mod consumer;
 mod consuming;
 mod declarations;
 mod deliveries;
+mod inbox;
 mod publishing;
 mod source;
 mod transaction;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use kubemq_runtime::sync::mpsc;
+use kubemq_runtime::sync::{Seldom, mpsc};
 
 pub use self::consuming::MAX_CONSUMERS;
 use self::consuming::Subscription;
 use self::deliveries::{Deliveries, Settlement};
+use self::inbox::Requests;
+pub(crate) use self::inbox::{Inbox, Request};
 use self::transaction::Transaction;
 use crate::exception::{Code, Exception};
 use crate::protocol::{
     AccessRequestOk, BasicAck, BasicNack, BasicPublish, BasicReject, ChannelClose, ChannelCloseOk, ChannelFlow,
     ChannelFlowOk, ChannelOpenOk, Method,
 };
-use crate::publishing::{Freshness, Publication};
+use crate::publishing::Freshness;
 use crate::service::Claim;
 use crate::shared::{Charge, Connection, Progress};
 use crate::topology::Client;
 
-/// The max number of requests that a channel takes at once.
-const MAX_BATCH: usize = 1_024;
-
-/// What a client asks of a channel.
-pub(crate) enum Request {
-    Method(Method),
-    Publish(BasicPublish, Box<Publication>),
-    /// A message that was rejected before its body was read.
-    Invalid(Exception),
-}
-
-/// The reader's hold on a channel. Dropping it closes the channel, after the requests that it has got.
-pub(crate) struct Inbox {
-    requests: mpsc::UnboundedSender<(Request, Charge)>,
-    awaits_close_ok: Arc<AtomicBool>,
-}
-
 impl Inbox {
     /// Opens a channel. It keeps `alive` until it has ended, and `charge` until it has responded.
     pub(crate) fn open(connection: &Arc<Connection>, number: u16, alive: mpsc::Sender<()>, charge: Charge) -> Self {
-        let (requests, inbox) = mpsc::unbounded_channel();
         let channel = Channel::new(connection, number);
-        let awaits_close_ok = Arc::clone(&channel.awaits_close_ok);
+        let inbox = Self(Arc::clone(&channel.requests));
 
         let serve = async move {
             channel.connection.output.wait_for_room().await;
             channel.reply(ChannelOpenOk);
             drop(charge);
 
-            channel.serve(inbox).await;
+            channel.serve().await;
             drop(alive);
         };
         connection.group.spawn("amqp-channel", Box::pin(serve));
-        Self { requests, awaits_close_ok }
-    }
-
-    pub(crate) fn push(&self, request: Request, charge: Charge) {
-        self.requests.send((request, charge)).ok();
-    }
-
-    /// Returns whether the broker has closed the channel.
-    pub(crate) fn awaits_close_ok(&self) -> bool {
-        self.awaits_close_ok.load(Ordering::Relaxed)
+        inbox
     }
 }
 
@@ -104,7 +80,7 @@ struct Channel {
     reply_queue: Option<(Bytes, Bytes)>,
     /// Whether it has failed, and only waits for the client to close it.
     is_closed: bool,
-    awaits_close_ok: Arc<AtomicBool>,
+    requests: Arc<Requests>,
 }
 
 impl Channel {
@@ -122,19 +98,19 @@ impl Channel {
             last_queue: None,
             reply_queue: None,
             is_closed: false,
-            awaits_close_ok: Arc::default(),
+            requests: Arc::default(),
         }
     }
 
-    async fn serve(mut self, mut inbox: mpsc::UnboundedReceiver<(Request, Charge)>) {
+    async fn serve(mut self) {
         let deliveries = Arc::clone(&self.deliveries);
-        let mut overdue = Box::pin(deliveries.overdue());
+        let mut overdue = Seldom::new(deliveries.overdue());
         let mut batch = Vec::new();
 
         loop {
             let result = tokio::select! {
                 biased;
-                count = inbox.recv_many(&mut batch, MAX_BATCH) => if count > 0 { Ok(()) } else { break },
+                is_open = self.requests.take(&mut batch) => if is_open { Ok(()) } else { break },
                 error = &mut overdue, if !self.is_closed => Err(error),
             };
             if let Err(error) = result {
@@ -261,7 +237,7 @@ impl Channel {
         }
 
         self.close().await;
-        self.awaits_close_ok.store(true, Ordering::Relaxed);
+        self.requests.awaits_close_ok.store(true, Ordering::Relaxed);
         let (class_id, method_id) = error.method;
         self.reply(ChannelClose { reply_code: error.code as u16, reply_text: error.reply_text(), class_id, method_id });
     }

@@ -19,8 +19,8 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, FusedFuture};
 use kubemq_access::{Admission, ConnectionInfo};
 use kubemq_gateway::sockets::OpenSocket;
-use kubemq_runtime::group::Group;
-use kubemq_runtime::sync::oneshot;
+use kubemq_runtime::group::{Group, GroupHandle};
+use kubemq_runtime::sync::Seldom;
 use kubemq_status::LogLimiter;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -111,13 +111,9 @@ impl Server {
             handle.spawn("amqp-heartbeats", Box::pin(reader.heartbeats()));
             handle.spawn("amqp-watch", Box::pin(watch(connection, socket)));
 
-            let (running, ended) = oneshot::channel::<()>();
-            handle.spawn("amqp-reader", Box::pin(run(reader).map(|()| drop(running))));
-            tokio::select! {
-                biased;
-                () = group => {}
-                _ = ended => {}
-            }
+            let ending = EndsGroup(handle.clone());
+            handle.spawn("amqp-reader", Box::pin(run(reader).map(|()| drop(ending))));
+            group.await;
         })
     }
 
@@ -129,6 +125,15 @@ impl Server {
         {
             tracing::warn!(from, %error, connections, "closed the connection of an AMQP client");
         }
+    }
+}
+
+/// Ends the connection with its reader, even if that panics.
+struct EndsGroup(GroupHandle);
+
+impl Drop for EndsGroup {
+    fn drop(&mut self) {
+        self.0.end();
     }
 }
 
@@ -144,11 +149,17 @@ async fn run(mut reader: Reader) {
     let clock = connection.amqp.clock();
     let output = &connection.output;
 
+    let interrupted = Seldom::new(async {
+        tokio::select! {
+            biased;
+            error = connection.failed() => End::Failed(error),
+            () = output.broken() => End::Lost,
+        }
+    });
     let mut end = tokio::select! {
         biased;
         end = reader.read_requests() => end,
-        error = connection.failed() => End::Failed(error),
-        () = output.broken() => End::Lost,
+        end = interrupted => end,
     };
 
     let channels_closed = reader.close_channels();

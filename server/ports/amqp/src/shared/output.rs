@@ -1,8 +1,9 @@
 //! The frames that wait to be written to a client. Whatever has gathered leaves with one system call.
 
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::{Buf as _, BytesMut};
+use bytes::BytesMut;
 use kubemq_runtime::sync::{Notify, watch};
 use parking_lot::Mutex;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
@@ -19,7 +20,11 @@ const MAX_KEPT_BUFFER_BYTES: usize = 512 << 10;
 pub(crate) struct Output {
     pending: Mutex<Frames>,
     has_frames: Notify,
-    written: watch::Sender<Written>,
+    /// The position up to which the socket has taken the frames.
+    position: AtomicU64,
+    /// Notified when that position advances, and when the socket breaks.
+    progressed: Notify,
+    is_broken: watch::Sender<bool>,
 }
 
 /// Frames that are not being written yet.
@@ -30,12 +35,6 @@ pub(crate) struct Frames {
     max_frame_bytes: usize,
     /// Whether further frames are discarded.
     is_closed: bool,
-}
-
-#[derive(Clone, Copy, Default)]
-struct Written {
-    position: u64,
-    is_broken: bool,
 }
 
 impl Frames {
@@ -64,7 +63,13 @@ impl Output {
     pub(crate) fn new(max_frame_bytes: usize) -> Self {
         let frames = Frames { buffer: BytesMut::new(), start: 0, max_frame_bytes, is_closed: false };
 
-        Self { pending: Mutex::new(frames), has_frames: Notify::new(), written: watch::channel(Written::default()).0 }
+        Self {
+            pending: Mutex::new(frames),
+            has_frames: Notify::new(),
+            position: AtomicU64::new(0),
+            progressed: Notify::new(),
+            is_broken: watch::channel(false).0,
+        }
     }
 
     /// Adds frames, and returns the position after them. After a close, that is one which is never written.
@@ -94,7 +99,8 @@ impl Output {
     /// Gives up on a client that is gone.
     pub(crate) fn abort(&self) {
         self.pending.lock().is_closed = true;
-        self.written.send_if_modified(|written| !std::mem::replace(&mut written.is_broken, true));
+        self.is_broken.send(true);
+        self.progressed.notify_waiters();
     }
 
     /// Returns the position after the last frame.
@@ -104,19 +110,21 @@ impl Output {
 
     /// Returns how much the socket has taken.
     pub(crate) fn position(&self) -> u64 {
-        self.written.borrow().position
+        self.position.load(Ordering::Relaxed)
     }
 
     /// Waits until everything before a position is written. Returns false if that will not happen. Cancel safe.
     pub(crate) async fn written(&self, position: u64) -> bool {
-        self.written.subscribe().wait_for(|written| written.position >= position || written.is_broken).await.ok();
+        while self.position() < position && !*self.is_broken.borrow() {
+            self.progressed.notified().await;
+        }
 
         self.position() >= position
     }
 
     /// Completes when nothing more can be written. Cancel safe.
     pub(crate) async fn broken(&self) {
-        self.written(u64::MAX).await;
+        self.is_broken.subscribe().wait_for(|is_broken| *is_broken).await.ok();
     }
 
     /// Waits while the client has too much to read. Cancel safe.
@@ -149,27 +157,26 @@ impl Output {
                 frames.is_closed
             };
 
-            let is_large = buffer.capacity() > MAX_KEPT_BUFFER_BYTES;
-            while !buffer.is_empty() {
-                let count = socket.write(&buffer).await?;
+            let mut rest = &buffer[..];
+            while !rest.is_empty() {
+                let count = socket.write(rest).await?;
                 if count == 0 {
                     return Err(io::ErrorKind::WriteZero.into());
                 }
                 socket.flush().await?;
 
-                buffer.advance(count);
-                self.written.send_if_modified(|written| {
-                    written.position += count as u64;
-                    true
-                });
+                rest = &rest[count..];
+                self.position.fetch_add(count as u64, Ordering::Relaxed);
+                self.progressed.notify_waiters();
             }
 
             if is_last {
                 return Ok(());
             }
-            if is_large {
+            if buffer.capacity() > MAX_KEPT_BUFFER_BYTES {
                 buffer = BytesMut::new();
             }
+            buffer.clear();
         }
     }
 }

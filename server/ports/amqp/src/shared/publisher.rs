@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kubemq_gateway::Error;
 use kubemq_gateway::send::{PreparedRoute, RouteReceipt};
-use kubemq_runtime::sync::{Notify, watch};
+use kubemq_runtime::sync::Notify;
 use parking_lot::Mutex;
 
 use super::{Charge, Connection, Frames};
@@ -18,13 +18,16 @@ use crate::publishing::Publication;
 
 /// The backoff while the messages cannot be stored for lack of space.
 const BLOCKED_BACKOFF: Duration = Duration::from_millis(200);
+/// The lists of a submission are reused, and keep the memory for this many messages.
+const MAX_KEPT_MESSAGES: usize = 1_024;
 /// The reply code of a message that is returned.
 const NO_ROUTE: u16 = 312;
 
 /// How far the messages of one channel have come.
 pub(crate) struct Progress {
     channel: u16,
-    finished: watch::Sender<Finished>,
+    finished: Mutex<Finished>,
+    advanced: Notify,
 }
 
 /// Counts of a channel's messages.
@@ -38,23 +41,23 @@ pub(crate) struct Finished {
 
 impl Progress {
     pub(crate) fn new(channel: u16) -> Arc<Self> {
-        Arc::new(Self { channel, finished: watch::channel(Finished::default()).0 })
+        Arc::new(Self { channel, finished: Mutex::default(), advanced: Notify::new() })
     }
 
     /// Waits until this many messages are finished. Cancel safe.
     pub(crate) async fn reached(&self, count: u64) -> Finished {
-        if self.finished.borrow().all < count {
-            self.finished.subscribe().wait_for(|finished| finished.all >= count).await.ok();
+        while self.finished.lock().all < count {
+            self.advanced.notified().await;
         }
-        *self.finished.borrow()
+        *self.finished.lock()
     }
 
     fn add(&self, all: usize, rejected: usize) {
-        self.finished.send_if_modified(|finished| {
-            finished.all += all as u64;
-            finished.rejected += rejected as u64;
-            true
-        });
+        let mut finished = self.finished.lock();
+        finished.all += all as u64;
+        finished.rejected += rejected as u64;
+
+        self.advanced.notify_one();
     }
 }
 
@@ -71,19 +74,35 @@ pub(crate) struct Publish {
 /// The messages that wait for the next submission.
 #[derive(Default)]
 pub(crate) struct Publisher {
-    queued: Mutex<(Vec<PreparedRoute>, Vec<Publish>)>,
+    queued: Mutex<Submission>,
     has_messages: Notify,
     /// Whether no client waits for the messages any more.
     is_abandoned: AtomicBool,
 }
 
+/// Messages, with the same position in both lists.
+#[derive(Default)]
+struct Submission {
+    routes: Vec<PreparedRoute>,
+    publishes: Vec<Publish>,
+}
+
+impl Submission {
+    fn clear(&mut self) {
+        self.routes.clear();
+        self.routes.shrink_to(MAX_KEPT_MESSAGES);
+        self.publishes.clear();
+        self.publishes.shrink_to(MAX_KEPT_MESSAGES);
+    }
+}
+
 impl Publisher {
     pub(crate) fn push(&self, route: PreparedRoute, publish: Publish) {
         let mut queued = self.queued.lock();
-        queued.0.push(route);
-        queued.1.push(publish);
+        queued.routes.push(route);
+        queued.publishes.push(publish);
 
-        if queued.0.len() == 1 {
+        if queued.routes.len() == 1 {
             self.has_messages.notify_one();
         }
     }
@@ -98,19 +117,22 @@ impl Connection {
     /// Stores messages for as long as the connection exists.
     pub(crate) async fn store_messages(&self) {
         let mut has_failed = false;
+        let mut submission = Submission::default();
         loop {
             self.publisher.has_messages.notified().await;
-            let (routes, publishes) = std::mem::take(&mut *self.publisher.queued.lock());
+            std::mem::swap(&mut *self.publisher.queued.lock(), &mut submission);
+            let Submission { routes, publishes } = &submission;
 
             // After a failure, a later message would leave a gap in the order.
             let mut stored = 0;
-            if !has_failed && let Err(error) = self.store(&routes, &publishes, &mut stored).await {
+            if !has_failed && let Err(error) = self.store(routes, publishes, &mut stored).await {
                 has_failed = true;
                 self.fail(error);
             }
             for publish in &publishes[stored..] {
                 publish.progress.add(1, 0);
             }
+            submission.clear();
         }
     }
 

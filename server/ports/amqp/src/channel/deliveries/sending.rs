@@ -8,6 +8,7 @@ use bytes::Bytes;
 use kubemq_formats::Dequeued;
 use kubemq_gateway::settle::Held;
 use kubemq_replica::response_budget::MemoryReservation;
+use kubemq_runtime::group::yield_to_members;
 
 use super::{Batch, Credit, Deliveries, State, Unsettled};
 use crate::channel::source::{Source, is_redelivered};
@@ -109,6 +110,9 @@ impl Sending<'_> {
     /// Waits until the socket has taken the messages, so that a client that does not read gets no more. It then
     /// acknowledges those that the client will not.
     pub(in crate::channel) async fn finish(self) {
+        // The writer has usually finished then, which spares the lock that all waiting responses share.
+        yield_to_members().await;
+
         let is_written = tokio::select! {
             biased;
             is_written = self.deliveries.connection.output.written(self.end) => is_written,
