@@ -18,9 +18,8 @@ use super::keys::KeyExpiry;
 use super::offsets::OffsetCommitter;
 use super::packing::{OffloadOptions, Packer};
 use super::queues::drops::{log_drops, log_drops_periodically};
-use super::queues::expiry::MessageExpiry;
 use super::queues::overflow::Overflow;
-use super::queues::removals::Remover;
+use super::queues::remover::Remover;
 use super::queues::timers::{DelayedMessages, QueueWakeups};
 use super::repair::Repair;
 use super::repair::scrub::{ScrubOptions, Scrubber, Scrubbing};
@@ -74,11 +73,11 @@ impl Maintenance {
             critical("timers", Box::pin(DelayedMessages::new(replica).run())),
             critical("wakeups", Box::pin(QueueWakeups::new(replica).run())),
             critical("overflow", Box::pin(Overflow::new(replica).run())),
-            critical("removals", Box::pin(Remover::new(replica).run())),
+            critical("removals", Box::pin(Remover::new(replica).remove_withheld())),
             critical("keys", Box::pin(KeyExpiry::new(replica).run())),
             critical("transactions", Box::pin(TransactionExpiry::new(replica).run())),
-            critical("expiry", Box::pin(MessageExpiry::new(replica).drop_expired_messages())),
-            critical("prompt-expiry", Box::pin(MessageExpiry::new(replica).drop_without_grace())),
+            critical("expiry", Box::pin(Remover::new(replica).drop_expired_messages())),
+            critical("prompt-expiry", Box::pin(Remover::new(replica).drop_without_grace())),
             critical("drops", Box::pin(log_drops_periodically(replica.runtime().clock.clone(), shared_state.clone()))),
             critical("channel-limit", Box::pin(ChannelLimit::new(replica).run(options.max_channels))),
             critical("offsets", Box::pin(OffsetCommitter::new(replica).run(offset_ttl))),

@@ -14,11 +14,10 @@ use bytes::Bytes;
 use kubemq_broker::limits::MAX_MOVE_ITEMS;
 use kubemq_broker::{Cause, ChannelId, DropReason, ExpiryKey, Kind, MoveItem, MoveMode, Name, Operation, Sequences};
 use kubemq_policy::rules::{RuleSet, Rules};
+use kubemq_replica::Unavailable;
 use kubemq_replica::catalog::Catalog;
-use kubemq_replica::dispatch::SharedState;
-use kubemq_replica::{ClusterClock, IndexMemory, MessageStore, Proposer, Replica, Unavailable};
-use kubemq_runtime::Clock;
 
+use super::remover::Remover;
 use crate::shared_rules::rules_of_members;
 
 /// How often the expiry lists are scanned.
@@ -37,32 +36,7 @@ const LOOKAHEAD_STEPS: usize = 8;
 const BOUNDS: [&str; 6] =
     ["maxMessages", "maxBytes", "maxMessagesPerKey", "uniqueBy", "maxDeliveryRate", "maxDeliveryRatePerKey"];
 
-/// Removes expired messages from queues.
-pub(crate) struct MessageExpiry {
-    clock: Clock,
-    time: ClusterClock,
-    shared_state: SharedState,
-    catalog: Catalog,
-    rules: Rules,
-    index_memory: IndexMemory,
-    messages: MessageStore,
-    proposer: Proposer,
-}
-
-impl MessageExpiry {
-    pub(crate) fn new(replica: &Replica) -> Self {
-        Self {
-            clock: replica.runtime().clock.clone(),
-            time: replica.clock(),
-            shared_state: replica.shared_state().clone(),
-            catalog: Catalog::new(replica),
-            rules: replica.rules().clone(),
-            index_memory: replica.status().index_memory().clone(),
-            messages: replica.messages(),
-            proposer: replica.proposer(),
-        }
-    }
-
+impl Remover {
     /// Drops expired messages until the node stops. Only a leader's proposals take effect.
     pub(crate) async fn drop_expired_messages(self) {
         let clock = &self.clock;

@@ -5,4 +5,5 @@ pub(crate) mod drops;
 pub(crate) mod expiry;
 pub(crate) mod overflow;
 pub(crate) mod removals;
+pub(crate) mod remover;
 pub(crate) mod timers;

@@ -11,7 +11,7 @@ use kubemq_replica::dispatch::{Bounds, MessageSizes, Removal, SharedState};
 use kubemq_replica::{MessageStore, Replica};
 use kubemq_runtime::Clock;
 
-use super::removals::Remover;
+use super::remover::Remover;
 use crate::shared_rules::rules_of_members;
 
 /// How often the queues are checked while a rule sets `overflow`.

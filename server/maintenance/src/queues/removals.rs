@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kubemq_broker::{Cause, DropReason, Kind, MoveMode, Operation, Outcome};
-use kubemq_policy::rules::{RuleSet, Rules};
-use kubemq_replica::catalog::Catalog;
-use kubemq_replica::dispatch::{DueRemovals, Removal, SharedState};
-use kubemq_replica::{ClusterClock, IndexMemory, MessageStore, Proposer, Replica, Unavailable};
-use kubemq_runtime::Clock;
+use kubemq_policy::rules::RuleSet;
+use kubemq_replica::Unavailable;
+use kubemq_replica::dispatch::{DueRemovals, Removal};
 
 use super::expiry::{expiry_queue_under, move_operations};
+use super::remover::Remover;
 use crate::shared_rules::rules_of_members;
 
 /// The backoff after messages could not be removed.
@@ -21,34 +20,9 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// time does.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
 
-/// Removes withheld messages from their queues.
-pub(crate) struct Remover {
-    clock: Clock,
-    time: ClusterClock,
-    shared_state: SharedState,
-    catalog: Catalog,
-    rules: Rules,
-    index_memory: IndexMemory,
-    messages: MessageStore,
-    proposer: Proposer,
-}
-
 impl Remover {
-    pub(crate) fn new(replica: &Replica) -> Self {
-        Self {
-            clock: replica.runtime().clock.clone(),
-            time: replica.clock(),
-            shared_state: replica.shared_state().clone(),
-            catalog: Catalog::new(replica),
-            rules: replica.rules().clone(),
-            index_memory: replica.status().index_memory().clone(),
-            messages: replica.messages(),
-            proposer: replica.proposer(),
-        }
-    }
-
-    /// Removes messages whenever this node leads and the cluster is not on hold, until the node stops.
-    pub(crate) async fn run(self) {
+    /// Removes withheld messages whenever this node leads and the cluster is not on hold, until the node stops.
+    pub(crate) async fn remove_withheld(self) {
         let queues = self.shared_state.queues();
         loop {
             self.catalog.wait_until_active_leader().await;
@@ -82,7 +56,7 @@ impl Remover {
         let mut operations = Vec::new();
         let mut is_complete = true;
         for removal in removals {
-            match self.operations(removal, &members).await {
+            match self.removal_operations(removal, &members).await {
                 Some(more) => operations.extend(more),
                 None => is_complete = false,
             }
@@ -95,7 +69,7 @@ impl Remover {
     }
 
     /// Returns the operations of a removal, or `None` if it must wait.
-    async fn operations(&self, removal: &Removal, members: &[Arc<RuleSet>]) -> Option<Vec<Bytes>> {
+    async fn removal_operations(&self, removal: &Removal, members: &[Arc<RuleSet>]) -> Option<Vec<Bytes>> {
         let Removal { channel, cause, ref sequences } = *removal;
         let queue = self.shared_state.read(|state| state.channel_by_id(channel).map(|it| Arc::clone(it.name())));
         let Some(queue) = queue else { return Some(Vec::new()) };
