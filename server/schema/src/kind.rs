@@ -10,6 +10,8 @@ use crate::{Tree, file, spelling};
 pub const AUTO: &str = "auto";
 /// The error for any other value where a list of sections is expected.
 const NOT_A_LIST: &str = "must be a list: each item starts with a dash and has its own keys";
+/// How a list is written as one text.
+const BARE_LIST: &str = "a comma-separated list without brackets or quotation marks, such as a,b";
 
 /// The type of a setting's value.
 #[derive(Clone, Copy, Debug)]
@@ -146,6 +148,9 @@ impl Kind {
             Self::Map if serde_json::from_str::<BTreeMap<String, String>>(text).is_err() => {
                 Err(invalid(format!("is not {}", self.syntax())))
             }
+            Self::List if is_in_brackets(text) => {
+                Err(InvalidValue { expected: BARE_LIST.to_owned(), message: format!("must be {BARE_LIST}") })
+            }
             Self::Text | Self::Directory | Self::File | Self::Url | Self::List | Self::Secret | Self::Map => {
                 Ok(Value::Text(written.to_owned()))
             }
@@ -221,6 +226,19 @@ impl Kind {
     }
 }
 
+/// Returns whether one pair of brackets encloses a whole list, as in YAML or JSON. They would become part of its items.
+fn is_in_brackets(text: &str) -> bool {
+    let Some(inner) = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) else { return false };
+
+    // In `[::1],[::2]` and `[Tt]emp[12]`, the first bracket closes before the end.
+    let depth = inner.chars().try_fold(0_usize, |depth, character| match character {
+        '[' => Some(depth + 1),
+        ']' => depth.checked_sub(1),
+        _ => Some(depth),
+    });
+    depth.is_some() && inner.parse::<std::net::Ipv6Addr>().is_err()
+}
+
 fn port(text: &str) -> Result<u64, String> {
     match quantities::hex_or_octal(text).map_or_else(|| text.parse(), |number| Ok(i128::from(number))) {
         Ok(number) => match u16::try_from(number) {
@@ -253,6 +271,16 @@ mod tests {
             assert_eq!(parse(wrong), Err(NOT_A_LIST.to_owned()), "{wrong}");
         }
         assert!(parse("[").is_err());
+    }
+
+    #[test]
+    fn a_list_in_brackets_is_rejected_but_its_items_may_have_some() {
+        for text in ["[a,b]", r#" ["a", "b"] "#, "[a]", "[]", "[[::1]:1,[::2]:1]"] {
+            assert_eq!(Kind::List.parse("list", text).unwrap_err().expected, BARE_LIST, "{text}");
+        }
+        for text in ["a,b", "", "[::1]", "[::1],[::2]", "[::1]:1", "[Tt]emp[12]"] {
+            assert_eq!(Kind::List.parse("list", text), Ok(Value::Text(text.to_owned())));
+        }
     }
 
     #[test]

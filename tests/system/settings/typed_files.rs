@@ -208,3 +208,20 @@ bindings: [{name: '0x1f', source: {kind: events, properties: {channel: 0x1f}}, t
     }
     assert!(!checked.contains("`name`") && !checked.contains("fedcba"), "{checked}");
 }
+
+#[test]
+fn a_list_in_brackets_is_rejected_unless_a_file_has_it() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("config.yaml"), "amqp: {enable: true, virtualHosts: [a, b]}").unwrap();
+    config(directory.path(), "check");
+
+    let mut with_flag = Command::new(binary());
+    with_flag.args(["config", "check", "--set", "amqp.virtualHosts=[a,b]"]).env_clear();
+    let mut with_variable = Command::new(binary());
+    with_variable.args(["config", "check"]).env_clear().env("KUBEMQ_AMQP_VIRTUAL_HOSTS", r#"["a", "b"]"#);
+
+    for mut command in [with_flag, with_variable] {
+        let text = printed(&command.current_dir(directory.path()).output().unwrap(), 1);
+        assert!(text.contains("amqp.virtualHosts") && text.contains("without brackets"), "{text}");
+    }
+}
