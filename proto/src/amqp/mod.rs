@@ -40,6 +40,9 @@ pub const MAX_DEPTH: usize = 64;
 /// The tag of a message whose `x-death` header the broker has written. It stands for no header or property.
 pub const FORWARDED_TAG: &str = "rabbitmq.forwarded";
 
+/// The tag of the property `priority`.
+pub const PRIORITY_TAG: &str = "rabbitmq.priority";
+
 const PREFIX: &str = "rabbitmq.";
 
 /// Everything that AMQP carries with a message, apart from its body.

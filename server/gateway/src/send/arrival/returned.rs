@@ -9,6 +9,7 @@ use kubemq_broker::{
 };
 use kubemq_formats::{Enqueue, Message, Policy};
 use kubemq_policy::rules::Settings;
+use kubemq_proto::amqp::PRIORITY_TAG;
 
 use super::{Arrivals, PublishPlan, millis, sent};
 use crate::Delivery;
@@ -50,10 +51,7 @@ impl WorkQueue {
         if self.has_rule() {
             return self.redrive(delivery, policy, message);
         }
-        (
-            MoveMode::Transfer,
-            MoveItem { arrival: Some(Arrival::Work(self.order(message, None))), ..delivery.unchanged() },
-        )
+        (MoveMode::Transfer, MoveItem { arrival: Some(Arrival::Work(self.order(message))), ..delivery.unchanged() })
     }
 
     /// Returns whether a rule applies. Without one, a requeued dead letter stays without a policy, as in KubeMQ.
@@ -68,7 +66,9 @@ impl WorkQueue {
 
     /// Returns whether the tags or the metadata of a message decide how it is moved here.
     pub(super) fn needs_tags(&self) -> bool {
-        self.settings.as_ref().is_some_and(|it| it.order.is_some() || it.fair_by.is_some() || it.unique_by.is_some())
+        self.settings.as_ref().is_some_and(|it| {
+            it.order.is_some() || it.priorities.is_some() || it.fair_by.is_some() || it.unique_by.is_some()
+        })
     }
 
     /// Returns the item that makes a message new work. `ttl_seconds` is the TTL that its sender asked for.
@@ -80,21 +80,17 @@ impl WorkQueue {
             receive_count: 0,
             expires_at,
             stored: Some(stored),
-            arrival: Some(Arrival::Work(self.order(message, None))),
+            arrival: Some(Arrival::Work(self.order(message))),
             unique_key: self.unique_key(message),
         }
     }
 
     /// A malformed priority counts as the default, because a return is never rejected.
-    fn order(&self, message: &Message, stated_priority: Option<u8>) -> DeliveryOrder {
+    fn order(&self, message: &Message) -> DeliveryOrder {
         let Some(settings) = &self.settings else { return DeliveryOrder::Arrival };
+        let stated = message.tags.get(PRIORITY_TAG).and_then(|priority| priority.parse().ok());
 
-        sent::order(
-            settings,
-            message,
-            sent::priority(settings, message, stated_priority).unwrap_or(0),
-            self.has_full_keys,
-        )
+        sent::order(settings, message, sent::priority(settings, message, stated).unwrap_or(0), self.has_full_keys)
     }
 
     fn unique_key(&self, message: &Message) -> Option<KeyHash> {
@@ -108,13 +104,13 @@ impl WorkQueue {
     pub(in crate::send) fn plan(&self, Enqueue { message, policy, .. }: &Enqueue) -> PublishPlan {
         let ttl_seconds = policy.as_ref().map_or(0, |policy| policy.expiration_seconds);
 
-        self.plan_with(message, Duration::from_secs(ttl_seconds.into()), None)
+        self.plan_with(message, Duration::from_secs(ttl_seconds.into()))
     }
 
-    /// Returns the plan of a message whose sender states this TTL and this priority.
-    pub(super) fn plan_with(&self, message: &Message, ttl: Duration, priority: Option<u8>) -> PublishPlan {
+    /// Returns the plan of a message whose sender states this TTL.
+    pub(super) fn plan_with(&self, message: &Message, ttl: Duration) -> PublishPlan {
         let unique = self.unique_key(message).map(|key| Unique { key, is_checked: false });
-        let options = PublishOptions { order: self.order(message, priority), unique, ..Default::default() };
+        let options = PublishOptions { order: self.order(message), unique, ..Default::default() };
 
         PublishPlan {
             expiration: self.ttl(ttl),

@@ -51,7 +51,7 @@ impl Arrivals {
             return Ok(PublishPlan { options: Some(options), ..PublishPlan::default() });
         }
 
-        let mut plan = PublishPlan { delay: asked.delay, ..queue.plan_with(message, asked.expiration, asked.priority) };
+        let mut plan = PublishPlan { delay: asked.delay, ..queue.plan_with(message, asked.expiration) };
         if let Some(bounds) = bounds.filter(|bounds| bounds.max_messages.or(bounds.max_bytes).is_some()) {
             // Such a message would wait for ever.
             if let Some(max) = bounds.max_bytes.filter(|max| message.body.len() as u64 >= *max) {
