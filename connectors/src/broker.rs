@@ -520,6 +520,12 @@ pub trait LocalQueue {
     /// Returns messages to their positions in the queue. The delivery is not counted.
     fn release(&self, sequences: &[u64]);
 
+    /// Returns whether the queue was declared with a dead-letter exchange.
+    fn has_dead_letter_exchange(&self) -> bool;
+
+    /// Hands a message to that exchange. After a failure the message is redelivered.
+    fn reject(&self, sequence: u64) -> BoxFuture<'static, Result<(), Failure>>;
+
     /// Returns whether the queue's rule limits the rate of its deliveries.
     fn has_rate(&self) -> bool;
 

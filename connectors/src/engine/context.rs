@@ -12,7 +12,7 @@ use super::job::{Payload, RetryRule};
 use super::state::State;
 use super::waits::WaitGroup;
 use crate::binding::{Binding, Order, SourceType};
-use crate::broker::{Broker, Delivery, Pattern, Policy, QueueRule, QueueScope, QueueWait, StoredConsumer};
+use crate::broker::{Broker, Delivery, LocalQueue, Pattern, Policy, QueueRule, QueueScope, QueueWait, StoredConsumer};
 use crate::dead_letter::DeadLetter;
 use crate::middleware::Chain;
 use crate::middleware::metrics::Metrics;
@@ -268,6 +268,24 @@ impl StoredMessage {
     /// Returns whether it had expired at `time`, in nanoseconds since the Unix epoch.
     pub(super) fn has_expired(&self, time: u64) -> bool {
         self.expires_at > 0 && self.expires_at.unsigned_abs() < time
+    }
+
+    /// Returns whether the dead-letter exchange of its queue takes it. Only the binding's own setting overrides that.
+    pub(super) fn goes_to_exchange(&self) -> bool {
+        let has_exchange = self.consumer.as_local_queue().is_some_and(LocalQueue::has_dead_letter_exchange);
+
+        has_exchange && !self.context.binding.has_own_dead_letter_queue
+    }
+
+    /// Hands it to the dead-letter exchange of its queue, which settles it.
+    pub(super) async fn reject(&self) {
+        let Some(rejection) = self.consumer.as_local_queue().map(|queue| queue.reject(self.sequence)) else { return };
+
+        if let Err(error) = rejection.await {
+            let binding = &*self.context.binding.name;
+            let id = &self.message.id;
+            tracing::warn!(binding, id, %error, "could not dead-letter the message; it may be redelivered");
+        }
     }
 
     /// Stores its dead letter. The queue is chosen for each attempt, because the rule or a permission may change.

@@ -46,6 +46,8 @@ pub(super) struct Settler {
 enum Completion {
     Commit,
     ReadyToSettle(u64),
+    /// The message was handed to a dead-letter exchange, and is no longer held.
+    Rejected(u64),
 }
 
 impl Settler {
@@ -104,9 +106,18 @@ impl Settler {
         let on_error = job.rule.on_error;
         let stored = job.payload;
         let queue = (on_error != OnError::Skip).then(|| stored.dead_letter_queue());
+        let goes_to_exchange = on_error != OnError::Skip && stored.goes_to_exchange();
         let binding = &*context.binding.name;
         let id = &stored.message.id;
         match &queue {
+            Some(_) if goes_to_exchange => {
+                tracing::warn!(
+                    binding,
+                    id,
+                    reason,
+                    "message failed at the target; sending it to the dead-letter exchange"
+                );
+            }
             Some(queue) => tracing::warn!(
                 binding,
                 id,
@@ -122,6 +133,10 @@ impl Settler {
             async move {
                 if !context.response_channel.is_empty() {
                     context.respond(&stored.message, failure_to_json(&reason)).await;
+                }
+                if goes_to_exchange {
+                    stored.reject().await;
+                    return Completion::Rejected(stored.sequence);
                 }
                 if on_error != OnError::Skip {
                     stored.dead_letter(attempts, &reason).await;
@@ -193,6 +208,7 @@ impl Settler {
                 self.unfinished.remove(&sequence);
                 self.done.push(sequence);
             }
+            Some(Completion::Rejected(sequence)) => _ = self.unfinished.remove(&sequence),
             None => std::future::pending().await,
         }
     }

@@ -6,7 +6,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::future::{join_all, poll_fn};
+use futures_util::future::{BoxFuture, join_all, poll_fn};
 use kubemq_connectors::broker::{
     Delivery, LocalQueue, Pattern, Policy, QueueChanges, QueueRule, QueueWait, StoredConsumer,
 };
@@ -81,22 +81,22 @@ impl QueueConsumer {
         Self { tenure, ..self }
     }
 
-    /// Calls `ack` for each batch that has some of these messages, and returns the results.
-    fn ack_each<T>(&self, sequences: &[u64], ack: impl Fn(&mut Held, &[u64]) -> T) -> Vec<T> {
+    /// Calls `settle` for each batch that has some of these messages, and returns the results.
+    fn settle_each<T>(&self, sequences: &[u64], settle: impl Fn(&mut Held, &[u64]) -> T) -> Vec<T> {
         let mut sequences = sequences.to_vec();
         sequences.sort_unstable();
 
         let mut batches = self.held.lock();
-        let mut acks = Vec::new();
+        let mut results = Vec::new();
         for held in batches.iter_mut() {
             let own: Vec<u64> = held.unsettled().filter(|sequence| sequences.binary_search(sequence).is_ok()).collect();
             if !own.is_empty() {
-                acks.push(ack(held, &own));
+                results.push(settle(held, &own));
             }
         }
 
         batches.retain(|held| !held.is_settled());
-        acks
+        results
     }
 
     async fn take_until(&self, max: usize, wait: Duration) -> Result<Vec<Delivery>, Failure> {
@@ -195,12 +195,12 @@ impl StoredConsumer for QueueConsumer {
 
     async fn settle(&self, sequences: &[u64]) -> Result<(), Failure> {
         let Some(tenure) = &self.tenure else {
-            let results = join_all(self.ack_each(sequences, Held::ack)).await;
+            let results = join_all(self.settle_each(sequences, Held::ack)).await;
             return results.into_iter().try_for_each(|outcomes| outcomes.map(drop).map_err(Failure::unavailable));
         };
 
         let fence = tenure.fence().await?;
-        let results = join_all(self.ack_each(sequences, |held, own| held.ack_fenced(own, fence))).await;
+        let results = join_all(self.settle_each(sequences, |held, own| held.ack_fenced(own, fence))).await;
         let result: Result<(), _> = results.into_iter().collect();
         result.inspect_err(|_| tenure.fail()).map_err(Failure::unavailable)
     }
@@ -262,6 +262,22 @@ impl LocalQueue for QueueConsumer {
             held.release(sequences);
             !held.is_settled()
         });
+    }
+
+    fn has_dead_letter_exchange(&self) -> bool {
+        self.state.rules().resolve(Pattern::Queue, self.consumer.channel()).is_some_and(|it| it.forwards)
+    }
+
+    fn reject(&self, sequence: u64) -> BoxFuture<'static, Result<(), Failure>> {
+        let rejections = self.settle_each(&[sequence], Held::reject);
+
+        Box::pin(async move {
+            for rejection in rejections {
+                let outcomes = rejection.await.map_err(Failure::unavailable)?;
+                kubemq_gateway::Error::first_of(&outcomes).map_or(Ok(()), Err).map_err(Failure::unavailable)?;
+            }
+            Ok(())
+        })
     }
 
     fn has_rate(&self) -> bool {
