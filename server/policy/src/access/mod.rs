@@ -5,6 +5,7 @@
 
 mod grants;
 mod login_key;
+mod prefixes;
 mod records;
 #[cfg(test)]
 mod tests;

@@ -12,6 +12,7 @@ use regex::bytes::{RegexBuilder, RegexSet, RegexSetBuilder};
 use serde_json::{Map, Value};
 
 use super::grants::Action;
+use super::prefixes::PrefixMatcher;
 use crate::mistakes;
 
 /// The size limit of a policy's compiled regular expressions.
@@ -34,6 +35,8 @@ pub struct Policy {
     groups: Principals,
     /// The channel expressions of the records, in the order of `grants`.
     channels: RegexSet,
+    /// The same expressions, for [`Scope::Under`].
+    prefixes: Vec<PrefixMatcher>,
     grants: Vec<Grant>,
     warnings: Vec<String>,
 }
@@ -44,7 +47,7 @@ pub(super) enum Scope<'a> {
     Channel(&'a str),
     /// On this channel, and not through a wildcard.
     NamedChannel(&'a str),
-    /// On any channel with this prefix. A record of a policy has a regular expression, and so counts for every prefix.
+    /// On any channel with this prefix.
     Under(&'a str),
 }
 
@@ -148,10 +151,12 @@ impl Policy {
             warnings.push(format!("record {number} of the policy {warning}"));
         }
 
+        let prefixes: Result<_, _> = records.iter().map(|record| PrefixMatcher::new(&record.channel)).collect();
         Ok(Self {
             clients: Principals::new(&records, PrincipalKind::Client)?,
             groups: Principals::new(&records, PrincipalKind::Group)?,
             channels: compile(records.iter().map(|record| &record.channel))?,
+            prefixes: prefixes.map_err(|error| PolicyError::TooLarge(error.to_string()))?,
             grants: records.iter().map(|record| record.grant).collect(),
             warnings,
         })
@@ -164,6 +169,7 @@ impl Policy {
             clients: Principals::default(),
             groups: Principals::default(),
             channels: RegexSet::empty(),
+            prefixes: Vec::new(),
             grants: Vec::new(),
             warnings: Vec::new(),
         }
@@ -192,7 +198,11 @@ impl Policy {
     ) -> bool {
         let records = self.clients.records_of(client).chain(group_records.iter().copied());
         let mut records = records.filter(|record| self.grants[*record].covers(kind, action));
-        let (Scope::Channel(channel) | Scope::NamedChannel(channel)) = scope else { return records.next().is_some() };
+        let channel = match scope {
+            Scope::Channel(channel) | Scope::NamedChannel(channel) => channel,
+            Scope::Under("") => return records.next().is_some(),
+            Scope::Under(prefix) => return records.any(|record| self.prefixes[record].reaches_under(prefix)),
+        };
 
         let channels = self.channels.matches(channel.as_bytes());
         let needs_name = matches!(scope, Scope::NamedChannel(_));
