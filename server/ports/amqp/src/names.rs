@@ -24,11 +24,11 @@ pub const ROOT_HOST: &str = "/";
 pub const DEFAULT_EXCHANGE: &[u8] = b"amq.default";
 /// The start of the names that only the broker creates.
 pub(crate) const RESERVED_PREFIX: &[u8] = b"amq.";
-/// The start of the name of a server-named queue.
+/// What precedes the random part in the name of a server-named queue.
 pub(crate) const GENERATED_PREFIX: &str = "amq.gen-";
 /// The queue from which a client consumes direct replies.
 pub(crate) const REPLY_TO: &[u8] = b"amq.rabbitmq.reply-to";
-/// The start of the name of the queue behind [`REPLY_TO`].
+/// The same for the queue behind [`REPLY_TO`].
 pub(crate) const REPLY_QUEUE_PREFIX: &str = "amq.rabbitmq.reply-to.amq.gen-";
 
 /// A virtual host: a prefix of the names of channels.
@@ -68,10 +68,7 @@ impl VirtualHost {
 
     /// Like [`Self::channel`], for a channel that is to be created.
     pub(crate) fn new_channel(&self, name: &[u8]) -> Result<Name, Exception> {
-        Name::new(&self.channel(name)).map_err(|_| {
-            let reason = format!("a name must have 1 to {MAX_NAME_BYTES} bytes with its virtual host and its escapes");
-            Code::PreconditionFailed.because(format_args!("{reason}: '{}'", shown(name)))
-        })
+        Name::new(&self.channel(name)).map_err(|_| too_long(name))
     }
 
     /// The inverse of [`Self::channel`].
@@ -95,6 +92,13 @@ impl VirtualHost {
 /// Returns the error for a client that declares a name under [`RESERVED_PREFIX`].
 pub(crate) fn reserved_name(kind: &str, name: &[u8]) -> Exception {
     Code::AccessRefused.because(format_args!("{kind} name '{}' contains reserved prefix 'amq.*'", shown(name)))
+}
+
+/// Returns the error for a name that is empty or too long.
+pub(crate) fn too_long(name: &[u8]) -> Exception {
+    let reason = format!("a name must have 1 to {MAX_NAME_BYTES} bytes with its virtual host and its escapes");
+
+    Code::PreconditionFailed.because(format_args!("{reason}: '{}'", shown(name)))
 }
 
 /// Returns a name that cannot be guessed from earlier ones.

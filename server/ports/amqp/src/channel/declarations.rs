@@ -58,7 +58,7 @@ impl Channel {
 
     pub(super) async fn declare_queue(&mut self, method: QueueDeclare) -> Result<(), Exception> {
         let no_wait = method.no_wait;
-        if method.queue == REPLY_TO || method.queue.starts_with(REPLY_QUEUE_PREFIX.as_bytes()) {
+        if method.queue == REPLY_TO || String::from_utf8_lossy(&method.queue).contains(REPLY_QUEUE_PREFIX) {
             return self.probe_reply_queue(method.queue, no_wait).await;
         }
 

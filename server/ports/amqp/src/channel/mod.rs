@@ -272,19 +272,26 @@ impl Channel {
             return;
         }
 
-        let claims = Subscription::stop_all(std::mem::take(&mut self.subscriptions).into_values()).await;
+        let mut claims = Subscription::stop_all(std::mem::take(&mut self.subscriptions).into_values()).await;
         self.discard_transaction();
 
         // It is no failure of a message if the broker ends the connection for reasons of its own.
-        let is_forced = self.connection.failure().is_some_and(|failure| failure.code == Code::ConnectionForced);
-        let is_blameless = is_forced || self.client.session.was_disconnected();
+        let is_blameless = self.is_forced_to_close() || self.client.session.was_disconnected();
         self.deliveries.settle_all(if is_blameless { Settlement::Release } else { Settlement::Requeue });
 
         if let Err(error) = self.deliveries.wait_for_commits().await {
             self.connection.fail(error);
         }
+
+        if self.is_forced_to_close() {
+            claims.iter_mut().for_each(Claim::mark_ended_by_broker);
+        }
         // Only now may the next single active consumer start, or it would overtake the returned messages.
         Claim::release_all(claims).await;
         self.progress.reached(self.published).await;
+    }
+
+    fn is_forced_to_close(&self) -> bool {
+        self.connection.failure().is_some_and(|failure| failure.code == Code::ConnectionForced)
     }
 }

@@ -16,6 +16,7 @@ mod binding;
 mod exchange;
 mod holder;
 mod queue;
+mod usage;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use kubemq_broker::{Channel, ChannelId, Condition, Kind, Name, Operation, Step};
@@ -27,6 +28,7 @@ pub(crate) use self::exchange::{ExchangeSummary, PREDECLARED};
 pub(crate) use self::holder::{Holder, Owner};
 pub use self::queue::QueueDeclaration;
 pub(crate) use self::queue::{Forwarding, StoredQueue};
+pub(crate) use self::usage::{ConsumerName, LastUse};
 use crate::exception::{Code, Exception};
 
 pub(crate) const BINDINGS: &[u8] = b"b";

@@ -15,7 +15,7 @@ use crate::names::VirtualHost;
 /// What a client states about a queue.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct QueueDeclaration {
-    /// Only compared with later declarations: every queue is durable.
+    /// Whether an auto-delete queue outlives consumers that the broker ends. Every queue is stored durably.
     pub durable: bool,
     /// Whether it belongs to the connection that declares it, and ends with that.
     pub exclusive: bool,

@@ -74,6 +74,27 @@ fn a_holder_is_pinned() {
 }
 
 #[test]
+fn the_name_of_a_consumer_is_pinned() {
+    let owner = Owner { node: 3, revision: 2 };
+
+    for (is_exclusive, prefix) in [(false, "6373"), (true, "6378")] {
+        let pinned = hex(&format!("{prefix} 0000000000000001 0000000000000002 0000000000000003 0000000000000004"));
+
+        assert_eq!(ConsumerName { is_exclusive, position: 1, owner, number: 4 }.encode(), pinned);
+        assert_eq!(ConsumerName::position_in(&pinned), Some(1));
+    }
+}
+
+#[test]
+fn the_time_of_the_last_use_is_pinned() {
+    let time = LastUse(0x0102_0304_0506_0708);
+    let pinned = hex("0102030405060708");
+
+    assert_eq!(time.encode(), pinned);
+    assert_eq!(LastUse::decode(&pinned), Ok(time));
+}
+
+#[test]
 fn an_exchange_is_pinned() {
     let declaration = ExchangeDeclaration {
         kind: "x-delayed-message".into(),

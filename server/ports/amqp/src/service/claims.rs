@@ -6,7 +6,7 @@ use kubemq_replica::catalog::RETRY_BACKOFF;
 use kubemq_runtime::sync::{mpsc, oneshot};
 
 use super::{Amqp, Removal};
-use crate::documents::{Address, CONSUMERS, EXCLUSIVE_HOLDER, Holder, StoredQueue, Unreadable};
+use crate::documents::{Address, CONSUMERS, EXCLUSIVE_HOLDER, Holder, QueueDeclaration, StoredQueue, Unreadable};
 
 /// The max number of claims that one commit releases.
 const MAX_RELEASES: usize = 256;
@@ -19,19 +19,32 @@ pub(crate) struct Claimed {
     pub holder: Holder,
     /// Whether the queue ends with its last consumer.
     pub auto_delete: bool,
+    pub durable: bool,
 }
 
 impl Claimed {
-    /// Describes a document of a queue that names a holder.
-    pub(crate) fn of(queue: &Channel, document: &[u8], holder: Holder) -> Result<Self, Unreadable> {
-        let auto_delete = StoredQueue::of(queue)?.is_some_and(|stored| stored.declaration.auto_delete);
+    /// Describes an exclusive queue.
+    pub(crate) fn exclusive(queue: Address, holder: Holder) -> Self {
+        Self { queue, document: EXCLUSIVE_HOLDER.into(), holder, auto_delete: false, durable: false }
+    }
 
-        Ok(Self { queue: Address::of(queue)?, document: Bytes::copy_from_slice(document), holder, auto_delete })
+    /// Describes a document of a queue that names a holder, for its removal once that holder's node is gone.
+    pub(crate) fn of(queue: &Channel, document: &[u8], holder: Holder) -> Result<Self, Unreadable> {
+        let QueueDeclaration { auto_delete, durable, .. } =
+            StoredQueue::of(queue)?.map(|stored| stored.declaration).unwrap_or_default();
+        let document = Bytes::copy_from_slice(document);
+
+        Ok(Self { queue: Address::of(queue)?, document, holder, auto_delete, durable }.ended_by_broker())
+    }
+
+    /// A durable queue ends only with a consumer that its client has ended. Otherwise a restart would lose its messages.
+    fn ended_by_broker(self) -> Self {
+        Self { auto_delete: self.auto_delete && !self.durable, ..self }
     }
 
     /// Returns its removal. That requires the document, so it cannot affect a newer queue of the same name.
     pub(crate) fn removal(&self) -> Removal {
-        let Self { queue, document, holder, auto_delete } = self;
+        let Self { queue, document, holder, auto_delete, .. } = self;
         let mut steps = vec![queue.require_document(document.clone(), holder.encode())];
 
         if document == EXCLUSIVE_HOLDER {
@@ -74,6 +87,11 @@ impl Claim {
         }
     }
 
+    /// Records that the broker ends the claim, and not its client.
+    pub(crate) fn mark_ended_by_broker(&mut self) {
+        self.claimed = self.claimed.take().map(Claimed::ended_by_broker);
+    }
+
     /// Drops a claim whose document is known not to exist.
     pub(crate) fn forget(mut self) {
         self.claimed = None;
@@ -89,6 +107,7 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
+        self.mark_ended_by_broker();
         self.send(None);
     }
 }

@@ -3,14 +3,14 @@
 //! Under `x-single-active-consumer`, the names of the documents ascend in the order of their commits, and the first
 //! consumer is the active one.
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::Bytes;
 use kubemq_broker::{Channel, Kind, Step};
 use kubemq_policy::access::Action;
 use kubemq_proto::amqp::Table;
 
 use super::{Client, Queue};
 use crate::documents::{
-    CONSUMERS, EXCLUSIVE_CONSUMERS, Holder, SHARED_CONSUMERS, Unreadable, check_consumer_arguments,
+    CONSUMERS, ConsumerName, EXCLUSIVE_CONSUMERS, Holder, SHARED_CONSUMERS, Unreadable, check_consumer_arguments,
 };
 use crate::exception::{Code, Exception};
 use crate::service::{Claim, Claimed};
@@ -42,8 +42,7 @@ impl Client {
         let holder = self.holder.ok_or_else(|| Code::NotAllowed.because("only a connection can consume"))?;
         check_consumer_arguments(arguments, &subject)?;
 
-        let (prefix, rivals) =
-            if is_exclusive { (EXCLUSIVE_CONSUMERS, CONSUMERS) } else { (SHARED_CONSUMERS, EXCLUSIVE_CONSUMERS) };
+        let rivals = if is_exclusive { CONSUMERS } else { EXCLUSIVE_CONSUMERS };
         loop {
             let queue = self.use_queue(name, Action::Read).await?;
 
@@ -57,11 +56,8 @@ impl Client {
             }
 
             let (position, is_last) = self.next_position(&queue);
-            let mut document = BytesMut::from(prefix);
-            for number in [position, holder.owner.revision, holder.owner.node, self.amqp.next_number()] {
-                document.put_u64(number);
-            }
-            let document = document.freeze();
+            let number = self.amqp.next_number();
+            let document = ConsumerName { is_exclusive, position, owner: holder.owner, number }.encode();
 
             let address = queue.address.clone();
             let mut steps = vec![address.require_id(queue.id), address.require_none(rivals)];
@@ -69,7 +65,9 @@ impl Client {
             steps.push(address.put(vec![(document.clone(), holder.encode())]));
 
             let auto_delete = queue.stored.as_ref().is_some_and(|stored| stored.declaration.auto_delete);
-            let claim = self.amqp.claim(Claimed { queue: address, document: document.clone(), holder, auto_delete });
+            let durable = queue.stored.as_ref().is_some_and(|stored| stored.declaration.durable);
+            let claimed = Claimed { queue: address, document: document.clone(), holder, auto_delete, durable };
+            let claim = self.amqp.claim(claimed);
             if self.amqp.commit_chain(steps).await? {
                 return Ok((RecordedConsumer { queue, document }, claim));
             }
@@ -98,7 +96,7 @@ impl Client {
         });
         let Some((name, holder)) = last else { return (0, Some(queue.address.require_none(CONSUMERS))) };
 
-        let position = name[SHARED_CONSUMERS.len()..].first_chunk().copied().map_or(0, u64::from_be_bytes);
+        let position = ConsumerName::position_in(&name).unwrap_or(0);
         (position + 1, Some(queue.address.require_document(name, holder)))
     }
 }

@@ -9,6 +9,7 @@ mod exchanges;
 mod listing;
 mod planning;
 mod queues;
+mod server_named;
 
 use std::sync::Arc;
 

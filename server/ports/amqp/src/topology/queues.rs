@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use bytes::Bytes;
 use kubemq_broker::{ARGUMENTS_DOCUMENT, Channel, ChannelId, Condition, Kind, Operation, State};
 use kubemq_gateway::Session;
 use kubemq_policy::access::Action;
@@ -11,11 +10,11 @@ use kubemq_policy::rules::QueueArguments;
 
 use super::{Client, Comparison, check_size};
 use crate::documents::{
-    Address, CONSUMERS, DECLARATION, Declared, EXCLUSIVE_HOLDER, Holder, LAST_USE, QueueDeclaration, StoredQueue,
-    Unreadable, has_any,
+    Address, CONSUMERS, DECLARATION, Declared, EXCLUSIVE_HOLDER, Holder, LAST_USE, LastUse, QueueDeclaration,
+    StoredQueue, Unreadable, has_any,
 };
 use crate::exception::{Code, Exception};
-use crate::names::{self, RESERVED_PREFIX, reserved_name};
+use crate::names::{RESERVED_PREFIX, reserved_name};
 use crate::service::{Claim, Claimed, Removal};
 
 /// The max time for which uses of an expiring queue share one record.
@@ -32,7 +31,7 @@ pub(crate) struct Queue {
     pub stored: Option<StoredQueue>,
     pub declared: Declared,
     exclusive_holder: Option<Holder>,
-    last_use: Option<Bytes>,
+    last_use: Option<LastUse>,
 }
 
 impl Queue {
@@ -46,7 +45,7 @@ impl Queue {
             declared: stored.as_ref().map(StoredQueue::declared).transpose()?.unwrap_or_default(),
             stored,
             exclusive_holder: documents.get(EXCLUSIVE_HOLDER).map(|holder| Holder::decode(holder)).transpose()?,
-            last_use: documents.get(LAST_USE).cloned(),
+            last_use: documents.get(LAST_USE).map(|time| LastUse::decode(time)).transpose()?,
         })
     }
 
@@ -62,7 +61,7 @@ impl Queue {
     /// Returns the removal of an expired queue, unless it was used since it was found.
     pub(crate) fn expiry(&self) -> Removal {
         let queue = &self.address;
-        let unused = self.last_use.clone().map(|time| queue.require_document(LAST_USE, time));
+        let unused = self.last_use.map(|time| queue.require_document(LAST_USE, time.encode()));
 
         let mut steps = vec![queue.require_id(self.id), queue.require_none(CONSUMERS)];
         steps.extend([unused.unwrap_or_else(|| queue.require_none(LAST_USE)), queue.delete()]);
@@ -93,15 +92,6 @@ impl Client {
         let found = self.find_queue(name).await?;
 
         Ok(self.plan_declaration(name, declaration, found.as_ref(), false)?.is_none())
-    }
-
-    /// Creates a queue whose name is `prefix` and a random part. A temporary one needs no right.
-    pub(crate) async fn declare_generated(
-        &self,
-        prefix: &str,
-        declaration: &QueueDeclaration,
-    ) -> Result<(Queue, Option<Claim>), Exception> {
-        self.open_queue(&names::generate(prefix, &self.session.runtime().random), declaration, true).await
     }
 
     /// Like [`Self::declare_queue`]. Also returns the claim on an exclusive queue that it has created.
@@ -214,9 +204,7 @@ impl Client {
         if stored.declaration.exclusive {
             let holder = self.holder.ok_or_else(|| self.locked(name))?;
             documents.push((EXCLUSIVE_HOLDER.into(), holder.encode()));
-            let claimed =
-                Claimed { queue: queue.clone(), document: EXCLUSIVE_HOLDER.into(), holder, auto_delete: false };
-            claim = Some(self.amqp.claim(claimed));
+            claim = Some(self.amqp.claim(Claimed::exclusive(queue.clone(), holder)));
         }
 
         let unchanged = queue.require(native.map_or(Condition::Missing, Condition::Is));
@@ -237,12 +225,14 @@ impl Client {
         let Some(expires) = queue.declared.expires else { return Ok(true) };
         let now = self.amqp.gateway().time().now().0;
 
-        let last_use = queue.last_use.as_ref().and_then(|time| time.first_chunk()).copied().map(u64::from_be_bytes);
-        if last_use.is_some_and(|time| Duration::from_nanos(now.saturating_sub(time)) < use_slack(expires)) {
+        if queue
+            .last_use
+            .is_some_and(|LastUse(time)| Duration::from_nanos(now.saturating_sub(time)) < use_slack(expires))
+        {
             return Ok(true);
         }
 
-        let put = queue.address.put(vec![(LAST_USE.into(), now.to_be_bytes().to_vec().into())]);
+        let put = queue.address.put(vec![(LAST_USE.into(), LastUse(now).encode())]);
         self.amqp.commit_chain(vec![queue.address.require_id(queue.id), put]).await
     }
 
@@ -342,9 +332,7 @@ impl Client {
                 return Err(self.locked(name));
             }
 
-            let claimed =
-                Claimed { queue: queue.address, document: EXCLUSIVE_HOLDER.into(), holder, auto_delete: false };
-            self.amqp.remove(vec![claimed.removal()]).await?;
+            self.amqp.remove(vec![Claimed::exclusive(queue.address, holder).removal()]).await?;
         }
     }
 
