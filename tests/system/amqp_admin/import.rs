@@ -119,3 +119,24 @@ async fn conflicts_shovels_and_unknown_keys_are_listed_and_a_look_ahead_selects_
     assert_eq!(api.get("/channels/queues/new").await["declaration"]["defaults"], json!({"x-max-length": 9}));
     assert_eq!(api.get("/channels/queues/tmp.new").await["declaration"]["defaults"], json!({}));
 }
+
+#[tokio::test]
+async fn queues_of_connected_clients_and_names_that_virtual_hosts_would_share_are_listed_beforehand() {
+    let server = Server::start_with(with_amqp(Options::default())).await;
+    let queue =
+        |host, name, durable: bool| json!({"vhost": host, "name": name, "durable": durable, "auto_delete": !durable});
+    let binding =
+        |name| json!({"vhost": "shop", "source": "amq.fanout", "destination": name, "destination_type": "queue"});
+    let file = json!({
+        "queues": [queue("/", "shop.orders", true), queue("shop", "orders", true), queue("shop", "listener", false)],
+        "bindings": [binding("orders"), binding("listener"), binding("exclusive")],
+        "policies": [{"vhost": "shpo", "name": "p", "pattern": "", "definition": {"max-length": 1}}],
+    });
+
+    let text = migrate(&server, file.to_string().as_bytes(), &["--partial"], 0).await;
+    assert_has(&text, &["queue 'orders' in 'shop'", "share the channel 'shop.orders' with the virtual host '/'"]);
+    assert_has(&text, &["queue 'listener' in 'shop'", "belongs to a connected client"]);
+    assert_has(&text, &["exports leave exclusive queues out", "virtual host 'shpo'"]);
+    assert_has(&text, &["Created 0 exchanges, 1 queue and 0 bindings"]);
+    assert!(!publish(&server, "shop/amq.fanout", "").await);
+}

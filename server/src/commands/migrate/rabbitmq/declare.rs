@@ -12,6 +12,8 @@ use super::report::{Omission, Report};
 const BATCH_ITEMS: usize = 100;
 /// RabbitMQ exports the bindings of an internal exchange, but not the exchange.
 const UNLISTED_EXCHANGE_ADVICE: &str = "exports leave internal exchanges out, so add it to the file";
+/// The same holds for an exclusive queue.
+const UNLISTED_QUEUE_ADVICE: &str = "exports leave exclusive queues out, and their clients bind them again";
 
 /// One run through the topologies of a file.
 pub(super) struct Pass<'a> {
@@ -76,6 +78,8 @@ impl Pass<'_> {
         let is_unlisted_exchange = |(kind, name): (ChannelKind, &str)| {
             kind == ChannelKind::Exchanges && !name.starts_with("amq.") && !exchanges.contains_key(name)
         };
+        let is_unlisted_queue =
+            |(kind, name): (ChannelKind, &str)| kind == ChannelKind::Queues && !queues.contains_key(name);
 
         let mut accepted = Vec::new();
         for batch in all.chunks(BATCH_ITEMS) {
@@ -93,6 +97,9 @@ impl Pass<'_> {
                     Ok(()) => accepted.push(binding.clone()),
                     Err(reason) if ends(binding).into_iter().any(is_unlisted_exchange) => {
                         self.omit_binding(binding, host, format!("{reason}; {UNLISTED_EXCHANGE_ADVICE}"));
+                    }
+                    Err(reason) if ends(binding).into_iter().any(is_unlisted_queue) => {
+                        self.omit_binding(binding, host, format!("{reason}; {UNLISTED_QUEUE_ADVICE}"));
                     }
                     Err(reason) => self.omit_binding(binding, host, reason),
                 }

@@ -197,6 +197,7 @@ impl Definitions {
         names.extend(self.exchanges.iter().map(|it| it.vhost.as_str()));
         names.extend(self.queues.iter().map(|it| it.vhost.as_str()));
         names.extend(self.bindings.iter().map(|it| it.vhost.as_str()));
+        names.extend(self.policies.iter().map(|it| it.vhost.as_str()));
         names
     }
 }

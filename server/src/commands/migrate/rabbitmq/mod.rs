@@ -8,6 +8,7 @@ mod file;
 mod plan;
 mod policies;
 mod report;
+mod screening;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -19,6 +20,7 @@ use kubemq_cli::output::{self, CommandOutcome, Failure, Format, units};
 use self::declare::Pass;
 use self::file::Definitions;
 use self::report::{Omission, Report};
+use self::screening::Screening;
 
 /// Create the exchanges, queues and bindings of RabbitMQ's definitions
 #[derive(Debug, clap::Args)]
@@ -59,8 +61,10 @@ impl RabbitMq {
     async fn import(&self, file: &Definitions, broker: &Management) -> Result<CommandOutcome, Failure> {
         let mut check = Pass { broker, report: Report { not_imported: plan::unsupported(file), ..Report::default() } };
         let mut accepted = Vec::new();
+        let mut screening = Screening::default();
         for host in file.hosts() {
-            let topology = plan::topology(file, host, &mut check.report.not_imported);
+            let mut topology = plan::topology(file, host, &mut check.report.not_imported);
+            screening.screen(&mut topology, &mut check.report.not_imported);
             accepted.extend(check.declare(&topology).await?);
         }
 
