@@ -128,9 +128,12 @@ impl ChannelDirectory {
         }
     }
 
-    /// Returns all channels of a kind in the replicated state, sorted by name.
+    /// Returns the channels of a kind in the replicated state, sorted by name, except for empty forward queues.
     async fn views(&self, kind: Kind) -> Result<Vec<ChannelView>, Unavailable> {
-        let all = |state: &State| state.channels(kind).map(|channel| ChannelView::of(state, channel)).collect();
+        let is_listed = |channel: &&Channel| channel.waiting() > 0 || !is_forward_queue(channel.name());
+        let all = |state: &State| {
+            state.channels(kind).filter(is_listed).map(|channel| ChannelView::of(state, channel)).collect()
+        };
         let mut views: Vec<ChannelView> = self.state.read(all).await?;
 
         views.sort_unstable_by(|one, other| one.name.cmp(&other.name));

@@ -162,7 +162,9 @@ pub enum Error {
     #[error("the queue does not exist, and only the broker chooses names with `amq.gen-`; use another name")]
     ReservedQueue,
     /// A routed message has more than this many queues, or its delay needs more than this many copies of its body.
-    #[error("the message is routed to more than {0} queues")]
+    #[error(
+        "the message is routed to more than {0} queues, which is the limit for its delay and size; no queue has stored it"
+    )]
     TooManyQueues(usize),
     /// A tag to which a rule gives a meaning has a malformed value. The text names the tag and the rule.
     #[error("{0}")]

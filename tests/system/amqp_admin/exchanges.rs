@@ -101,5 +101,8 @@ async fn an_empty_forward_queue_is_not_listed_and_is_no_problem() {
 
     assert_eq!(api.get("/channels/queues/wait..forward").await["ready"], 0);
     assert_eq!(api.get("/channels?search=wait").await["total"], 1);
+    assert!(!printed(&kubemq_tests::shell::run(&server, &["queues", "list"], "").await, 0).contains("..forward"));
+    assert_eq!(kubemq_tests::Client::connect(&server.grpc()).await.queues_info("").await.queues.len(), 2);
+    assert_eq!(api.get("/overview").await["totals"]["channels"], api.get("/channels").await["total"]);
     assert!(!api.get("/overview").await["problems"].to_string().contains("..forward"));
 }

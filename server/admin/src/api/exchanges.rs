@@ -232,5 +232,7 @@ fn object(table: &Table) -> Map<String, Value> {
 }
 
 fn unknown(name: &str) -> Problem {
-    Problem::not_found(format!("there is no exchange {name:?}"))
+    Problem::not_found(format!(
+        "there is no exchange {name:?}; use its listed name, which has its virtual host and escapes"
+    ))
 }

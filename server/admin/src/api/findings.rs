@@ -476,7 +476,8 @@ impl Suspects {
             view.inventory.stored_before(limit, std::mem::take(&mut self.forwarding)).await
         {
             let summary = format!("Queue {name} could not forward {} for a minute.", counted(waiting, "dead letter"));
-            let advice = "Check for a full disk or index, and for a hold. Forwarding resumes by itself.";
+            let advice =
+                "Check for a full target queue, quota, disk or index, and for a hold. Forwarding resumes by itself.";
             findings.push(about(&name, FindingCode::ForwardingStuck, summary, advice));
         }
         findings

@@ -2,6 +2,7 @@
 
 use kubemq_api::{Overview, OverviewTotals};
 use kubemq_broker::Kind;
+use kubemq_formats::names::is_forward_queue;
 use kubemq_management::inventory::ChannelFigures;
 
 use super::channel_list::ChannelsView;
@@ -78,12 +79,15 @@ async fn get_overview(call: Call) -> Json<Overview> {
 }
 
 fn add(totals: &mut OverviewTotals, channel: &ChannelFigures) {
-    totals.channels += 1;
+    // The broker consumes a forward queue itself, and lists it only while it has messages.
+    let is_private = is_forward_queue(&channel.name);
+    totals.channels += u64::from(!is_private || channel.waiting > 0);
+    totals.consumers += if is_private { 0 } else { channel.activity.consumers };
+
     totals.delayed += channel.totals.delayed;
     totals.bytes += channel.sizes.original;
     totals.stored_bytes += channel.sizes.stored;
     totals.offloaded_bytes += channel.sizes.offloaded;
-    totals.consumers += channel.activity.consumers;
     totals.sent += channel.sent();
     totals.delivered += channel.delivered();
     if channel.kind == Kind::Queue {
