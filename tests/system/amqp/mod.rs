@@ -2,6 +2,7 @@
 
 mod bounds;
 mod cluster;
+mod dead_letters;
 mod one_broker;
 mod reports;
 mod security;

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_amqp_client::protocol::Method;
-use kubemq_amqp_client::{Connection, Login, Properties, Table, Value, field, table};
+use kubemq_amqp_client::protocol::{Method, QueueDeclare};
+use kubemq_amqp_client::{Connection, Error, Login, Properties, Table, Value, field, table};
 use kubemq_proto::kubemq::QueueMessage;
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Options, Server, message, now, shell, wait_until};
 
 use super::{
-    NOT_ALLOWED, NOT_FOUND, PRECONDITION_FAILED, code, connect, connected, drain, log_in, next, start,
-    wait_until_deleted, with_amqp, with_headers,
+    CONNECTION_FORCED, NOT_ALLOWED, NOT_FOUND, PRECONDITION_FAILED, close_code, code, connect, connected, drain,
+    log_in, next, start, wait_until_deleted, with_amqp, with_headers,
 };
 
 #[tokio::test]
@@ -151,6 +151,59 @@ async fn a_rejected_message_is_a_dead_letter_that_can_be_redriven() {
     }
 }
 
+#[tokio::test]
+async fn a_redriven_message_keeps_its_priority() {
+    let (server, mut amqp) = connected().await;
+    amqp.declare("work", table! { "x-max-priority": 9, "x-delivery-limit": 0 }).await.unwrap();
+    let with_priority = |priority| Properties { priority: Some(priority), ..Properties::default() };
+
+    amqp.publish_with("", "work", &with_priority(5), "redriven").await.unwrap();
+    let delivery = next(&mut amqp, "work").await;
+    amqp.put_reject(&delivery, true);
+    amqp.publish_with("", "work", &with_priority(4), "lower").await.unwrap();
+    amqp.publish_with("", "work", &with_priority(6), "higher").await.unwrap();
+    server.wait_for_queue("work.dead", &["redriven"]).await;
+
+    server.manage(&["queues", "redrive", "work.dead", "--yes"]).await;
+    assert_eq!(drain(&mut amqp, "work").await, ["higher", "redriven", "lower"]);
+}
+
+#[tokio::test]
+async fn a_durable_auto_delete_queue_ends_with_its_client_and_not_with_the_broker() {
+    let mut server = start(&[]).await;
+    let declaration =
+        |queue, durable| QueueDeclare { queue: field(queue), durable, auto_delete: true, ..Default::default() };
+
+    for body in ["killed", "stopped"] {
+        let mut amqp = connect(&server).await;
+        amqp.prefetch(1).await.unwrap();
+        for (queue, durable) in [("durable", true), ("transient", false)] {
+            amqp.call(declaration(queue, durable)).await.unwrap();
+            amqp.consume(queue).await.unwrap();
+        }
+        server.manage(&["queues", "pause", "durable"]).await;
+        amqp.publish("", "durable", body).await.unwrap();
+
+        if body == "killed" {
+            server.kill();
+        } else {
+            server.terminate();
+            assert_eq!(close_code(&mut amqp).await, CONNECTION_FORCED);
+            server.wait_exit(WAIT_TIMEOUT).await;
+        }
+        server.restart().await;
+        wait_until_deleted(&server, "transient").await;
+    }
+
+    server.manage(&["queues", "resume", "durable"]).await;
+    let mut amqp = connect(&server).await;
+    assert_eq!(drain(&mut amqp, "durable").await, ["killed", "stopped"]);
+
+    amqp.consume("durable").await.unwrap();
+    drop(amqp);
+    wait_until_deleted(&server, "durable").await;
+}
+
 /// Checks what the next test has declared.
 async fn assert_topology(server: &Server) -> Connection {
     let mut amqp = connect(server).await;
@@ -247,6 +300,26 @@ async fn a_delayed_message_exchange_delays_each_copy() {
     }
     amqp.publish("later", "", "at once").await.unwrap();
     assert_eq!(drain(&mut amqp, "a").await, ["at once"]);
+}
+
+#[tokio::test]
+async fn a_delayed_message_for_too_many_queues_is_rejected_and_stored_in_none() {
+    let (_server, mut amqp) = connected().await;
+    amqp.declare_exchange("later", "x-delayed-message", table! { "x-delayed-type": "fanout" }).await.unwrap();
+    for queue in (0..65).map(|number| format!("q{number}")) {
+        amqp.declare(&queue, Table::default()).await.unwrap();
+        amqp.bind(&queue, "later", "").await.unwrap();
+    }
+
+    let delayed = with_headers(table! { "x-delay": 1 });
+    let error = amqp.publish_with("later", "", &delayed, "rejected").await.unwrap_err();
+    assert!(matches!(&error, Error::ChannelClosed(PRECONDITION_FAILED, text) if text.contains("64 queues")), "{error}");
+
+    amqp.delete("q64").await.unwrap();
+    amqp.publish_with("later", "", &delayed, "stored").await.unwrap();
+    for queue in ["q0", "q63"] {
+        assert_eq!(next(&mut amqp, queue).await.text(), "stored");
+    }
 }
 
 #[tokio::test]

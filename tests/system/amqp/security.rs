@@ -13,7 +13,10 @@ use kubemq_tests::{Options, Server, wait_until};
 use serde_json::{Value, json};
 use tokio_rustls::TlsConnector;
 
-use super::{ACCESS_REFUSED, CONNECTION_FORCED, NOT_ALLOWED, close_code, code, drain, log_in, next, socket, with_amqp};
+use super::{
+    ACCESS_REFUSED, CONNECTION_FORCED, NOT_ALLOWED, PRECONDITION_FAILED, close_code, code, drain, log_in, next, socket,
+    with_amqp,
+};
 use crate::kafka::security::{tls_config, token, with_policy};
 use crate::security::users::{ADMIN, PASSWORD, api_as, with_users};
 
@@ -250,4 +253,46 @@ async fn a_user_creates_no_queue_in_the_virtual_host_of_another_team() {
     let mut amqp = enter("shop").await.unwrap();
     amqp.declare_exclusive("").await.unwrap();
     assert_eq!(code(amqp.declare("", Table::default()).await), ACCESS_REFUSED);
+}
+
+#[tokio::test]
+async fn a_record_of_a_policy_opens_only_the_virtual_hosts_that_it_can_match() {
+    let policy = r#"[{"ClientID": "clerk", "Channel": "shop\\..*|[a-z]+", "Queues": true, "Read": true}]"#;
+    let server = Server::start_with(with_amqp(with_policy(policy, &["amqp.virtualHosts=shop,bank"]))).await;
+    let secret = token("clerk", 600);
+    let enter = async |host| log_in(&server, Login { user: "", secret: &secret, host, ..Login::default() }).await;
+
+    assert_eq!(code(enter("bank").await), NOT_ALLOWED);
+    enter("shop").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_server_named_queue_counts_against_the_quota_of_its_creators_team() {
+    let (server, _owner) = start_with_users().await;
+    for team in ["bank", "shop"] {
+        let channels = format!("channels={team}.>");
+        server.manage(&["quotas", "set", team, &channels, "maxChannels=3", "--token", ADMIN]).await;
+    }
+
+    let mut auditor = user_with(&server, "auditor", &[">"], &["read"]).await;
+    assert!(auditor.declare_exclusive("").await.unwrap().starts_with("amq.gen-"));
+
+    let rights = [grants(&["shop.requests"], &["read", "write"]), grants(&["bank.rates"], &["read"])].concat();
+    let mut clerk = user_with_grants(&server, "clerk", rights).await;
+    clerk.declare("shop.requests", Table::default()).await.unwrap();
+    let generated = clerk.declare_exclusive("").await.unwrap();
+    assert!(generated.starts_with("shop.amq.gen-"), "{generated}");
+
+    let reply_to = field("amq.rabbitmq.reply-to");
+    clerk.call(BasicConsume { queue: reply_to.clone(), no_ack: true, ..Default::default() }).await.unwrap();
+    let properties = Properties { reply_to: Some(reply_to), ..Properties::default() };
+    clerk.publish_with("", "shop.requests", &properties, "request").await.unwrap();
+
+    let address = next(&mut auditor, "shop.requests").await.properties.reply_to.unwrap();
+    let address = str::from_utf8(&address).unwrap();
+    auditor.inspect(address).await.unwrap();
+    auditor.publish("", address, "reply").await.unwrap();
+    assert_eq!(clerk.delivery().await.unwrap().text(), "reply");
+
+    assert_eq!(code(clerk.declare_exclusive("").await), PRECONDITION_FAILED);
 }
