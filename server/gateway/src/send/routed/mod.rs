@@ -37,7 +37,8 @@ pub struct Routed<'a> {
     pub ttl: Option<Duration>,
     /// The delay. Each queue then needs its own copy of the body.
     pub delay: Duration,
-    /// The priority as it was sent. The arguments of each queue map it, unless a rule has `priorityBy`.
+    /// The priority as it was sent. The arguments of each queue map it, unless a rule has `priorityBy`. A forwarded
+    /// message takes it from its tags instead.
     pub priority: Option<u8>,
 }
 

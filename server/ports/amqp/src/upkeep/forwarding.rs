@@ -119,7 +119,7 @@ impl Forwarder<'_> {
             queues: &route.queues,
             ttl: None,
             delay: route.delay,
-            priority: envelope.properties.priority,
+            priority: None,
         };
 
         // A message that has only waited for its time, or made way for others, is still work.
