@@ -13,16 +13,16 @@ pub fn nuid(random: &Random) -> String {
     let mut bytes = [0_u8; 24];
     random.fill(&mut bytes);
     let (draws, _) = bytes.as_chunks::<8>();
-    let mut id = String::with_capacity(NUID_LENGTH);
-    for draw in draws {
+
+    let mut id = vec![0; NUID_LENGTH];
+    for (digits, draw) in id.chunks_mut(DIGITS_PER_DRAW).zip(draws) {
         let mut rest = u64::from_le_bytes(*draw);
-        for _ in 0..DIGITS_PER_DRAW.min(NUID_LENGTH - id.len()) {
-            let digit = usize::try_from(rest % 62).unwrap_or_default();
-            id.push(char::from(DIGITS.get(digit).copied().unwrap_or(b'0')));
+        for digit in digits {
+            *digit = DIGITS[(rest % 62) as usize];
             rest /= 62;
         }
     }
-    id
+    String::from_utf8(id).unwrap_or_else(|_| unreachable!("the digits are ASCII"))
 }
 
 /// Returns `id`, or a new one when it is empty.

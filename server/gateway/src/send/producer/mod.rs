@@ -68,6 +68,15 @@ pub struct Producer<'a> {
     pub(super) rate_error: Option<Error>,
 }
 
+/// What decides whether a queue message is allowed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Address<'a> {
+    client: &'a str,
+    queue: &'a str,
+    /// It is empty if the message names none.
+    dead_letter_queue: &'a str,
+}
+
 impl<'a> Producer<'a> {
     pub(super) fn new(session: &'a Session) -> Self {
         Self {
@@ -94,18 +103,20 @@ impl<'a> Producer<'a> {
         self.rate_error.clone().or_else(|| self.sending.arrivals.no_space_error())
     }
 
-    /// Like [`Producer::enqueue_routed`], for one message that is still encoded.
+    /// Like [`Producer::enqueue_routed`], for the messages of one request, which are still encoded.
     ///
     /// # Panics
     ///
-    /// If the message was not parsed from `request`.
-    pub fn enqueue_encoded(&mut self, message: &MessageView<'_>, request: &Bytes) {
-        if self.try_shortcut(message, request) {
-            return;
-        }
+    /// If a message was not parsed from `request`.
+    pub fn enqueue_encoded<'m>(&mut self, messages: impl IntoIterator<Item = &'m MessageView<'m>>, request: &Bytes) {
+        let mut allowed = None;
 
-        if let Some(decoded) = self.decode_or_reject(message, request) {
-            self.enqueue_routed([decoded]);
+        for message in messages {
+            if !self.try_shortcut(message, request, &mut allowed)
+                && let Some(decoded) = self.decode_or_reject(message, request)
+            {
+                self.enqueue_routed([decoded]);
+            }
         }
     }
 
@@ -128,8 +139,9 @@ impl<'a> Producer<'a> {
         }
     }
 
-    /// Returns whether the message got its result. Otherwise nothing was counted, logged or added.
-    fn try_shortcut(&mut self, sent: &MessageView<'_>, request: &Bytes) -> bool {
+    /// Returns whether the message got its result. Otherwise nothing was counted, logged or added. Consecutive messages
+    /// share the check of their address, which is `allowed` afterwards.
+    fn try_shortcut<'m>(&mut self, sent: &MessageView<'m>, request: &Bytes, allowed: &mut Option<Address<'m>>) -> bool {
         let session = self.session;
         let sending = self.sending;
         let limits = &sending.limits;
@@ -163,12 +175,16 @@ impl<'a> Producer<'a> {
 
         // Authorize last: it logs a denial and records the client's activity, which the full path would repeat.
         let dead_letter_queue = sent.policy.unwrap_or_default().max_receive_queue;
-        if let Err(error) = self.may_send_to(sent.client, sent.channel, dead_letter_queue) {
+        let address = Address { client: sent.client, queue: sent.channel, dead_letter_queue };
+        if *allowed != Some(address)
+            && let Err(error) = self.may_send_to(address)
+        {
             if let Some(decoded) = self.decode_or_reject(sent, request) {
                 self.add(decoded, Err(error), None);
             }
             return true;
         }
+        *allowed = Some(address);
 
         self.uncounted.add(session, sent.client, bytes);
         self.batch.sent.add(&sending.traffic, Kind::Queue, sent.channel, sender, bytes);
@@ -222,11 +238,10 @@ impl<'a> Producer<'a> {
     /// Checks that the caller may write to the message's queue and to its dead-letter queue.
     fn may_send(&self, Enqueue { message, policy, .. }: &Enqueue) -> Result<(), Error> {
         let dead_letter_queue = policy.as_ref().map_or("", |policy| policy.dead_letter_queue.as_str());
-        self.may_send_to(&message.client, &message.channel, dead_letter_queue)
+        self.may_send_to(Address { client: &message.client, queue: &message.channel, dead_letter_queue })
     }
 
-    /// Checks that `client` may write to `queue`, and to `dead_letter_queue` unless that name is empty.
-    fn may_send_to(&self, client: &str, queue: &str, dead_letter_queue: &str) -> Result<(), Error> {
+    fn may_send_to(&self, Address { client, queue, dead_letter_queue }: Address<'_>) -> Result<(), Error> {
         self.session.check(client, Kind::Queue, queue, Action::Send)?;
         self.session.check_connection(client)?;
         self.session.check_may_create(queue)?;

@@ -87,7 +87,7 @@ impl Publishing for Upstream {
     fn stage(bytes: Bytes, producer: &mut Producer<'_>, pending: &mut PendingRequests) -> Result<bool, DecodeError> {
         if let Some(request) = &RequestView::parse(&bytes) {
             pending.push(request.id, request.message_count());
-            request.messages().for_each(|message| producer.enqueue_encoded(message, &bytes));
+            producer.enqueue_encoded(request.messages(), &bytes);
             return Ok(true);
         }
         let request = QueuesUpstreamRequest::decode(bytes)?;

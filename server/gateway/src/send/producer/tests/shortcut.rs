@@ -166,13 +166,16 @@ async fn an_encoded_message_has_the_effects_of_a_decoded_one() {
         let session = node.gateway().session(mostly(&random, 2, &callers.each_ref()).clone());
         let records: Vec<_> = (0..=random.below(8)).map(|_| random_record(&random)).collect();
         let encoded: Vec<Bytes> = records.iter().map(|record| record.encode_to_vec().into()).collect();
-        let views = || encoded.iter().map(|bytes| (MessageView::parse(bytes).unwrap(), bytes));
+        let request = Bytes::from(encoded.concat());
+        let mut rest = &request[..];
+        let views: Vec<_> =
+            encoded.iter().map(|bytes| MessageView::parse(rest.split_off(..bytes.len()).unwrap()).unwrap()).collect();
         let plain = effects(&session, |producer| producer.enqueue_routed(records.into_iter().map(Enqueue::from)));
-        let fast =
-            effects(&session, |producer| views().for_each(|(view, bytes)| producer.enqueue_encoded(&view, bytes)));
+        let fast = effects(&session, |producer| producer.enqueue_encoded(&views, &request));
         assert_eq!(fast, plain, "seed {seed}");
         errors.extend(plain.results.into_iter().filter_map(|published| published.result.err()));
-        shortcuts += views().filter(|(view, bytes)| Producer::new(&session).try_shortcut(view, bytes)).count();
+        shortcuts +=
+            views.iter().filter(|view| Producer::new(&session).try_shortcut(view, &request, &mut None)).count();
     }
     assert!(shortcuts > 2000, "only {shortcuts} messages took the shortcut");
     for error in [
@@ -201,7 +204,7 @@ async fn a_message_is_decoded_only_for_a_rule_that_reads_its_tags() {
         let channel = format!("ruled.{index}");
         let message = Message { client: "c".into(), channel, body: "x".into(), tags, ..Message::default() };
         let bytes = Bytes::from(QueueRecord::from(Enqueue::from(message)).encode_to_vec());
-        Producer::new(&session).try_shortcut(&MessageView::parse(&bytes).unwrap(), &bytes)
+        Producer::new(&session).try_shortcut(&MessageView::parse(&bytes).unwrap(), &bytes, &mut None)
     };
 
     for (index, rule) in rules().iter().enumerate() {
@@ -235,7 +238,7 @@ async fn an_encoded_message_with_a_trace_context_has_a_span() {
         ..Message::default()
     };
     let bytes = Bytes::from(QueueRecord::from(Enqueue::from(message)).encode_to_vec());
-    effects(&node.session(), |producer| producer.enqueue_encoded(&MessageView::parse(&bytes).unwrap(), &bytes));
+    effects(&node.session(), |producer| producer.enqueue_encoded([&MessageView::parse(&bytes).unwrap()], &bytes));
     assert_eq!(*spans.0.lock(), ["m"]);
     node.stop().await;
 }
