@@ -448,6 +448,12 @@ pub trait StoredConsumer: Send + Sync + 'static {
     /// As [`settle`](StoredConsumer::settle).
     async fn nack(&self, sequence: u64) -> Result<(), Failure>;
 
+    /// Counts another attempt at a held message against the rate limits of its queue. Returns `None` once the attempt may
+    /// start, or else after what time to call this again. Only a local queue has such limits.
+    async fn take_retry_turn(&self, _sequence: u64) -> Option<Duration> {
+        None
+    }
+
     /// Returns the current rule for a message that has failed this many times. Only a local queue has one.
     fn rule(&self, _attempts: u32) -> QueueRule {
         QueueRule::default()
@@ -466,6 +472,20 @@ pub trait StoredConsumer: Send + Sync + 'static {
     /// Returns what only a consumer of a queue in another broker can do.
     fn as_remote_queue(&self) -> Option<&dyn RemoteQueue> {
         None
+    }
+}
+
+/// A stored message that a consumer holds.
+#[derive(Clone, Copy)]
+pub(crate) struct HeldMessage<'a> {
+    pub(crate) consumer: &'a dyn StoredConsumer,
+    pub(crate) sequence: u64,
+}
+
+impl HeldMessage<'_> {
+    /// See [`StoredConsumer::take_retry_turn`].
+    pub(crate) async fn take_retry_turn(self) -> Option<Duration> {
+        self.consumer.take_retry_turn(self.sequence).await
     }
 }
 

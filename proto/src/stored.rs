@@ -5,6 +5,8 @@
 //!
 //! [`deliver`] builds a message, and [`deliver_all`] writes the same bytes straight into a response.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use prost::{DecodeError, Message as _};
 
@@ -70,6 +72,15 @@ pub fn with_tag(stored: &[u8], name: &str, value: &str) -> Bytes {
     let addition = QueueMessage { tags: [(name.to_owned(), value.to_owned())].into(), ..QueueMessage::default() };
 
     [stored, &addition.encode_to_vec()].concat().into()
+}
+
+/// Returns a stored message with its tags as `change` leaves them, or `None` if it does not decode.
+#[must_use]
+pub fn with_changed_tags(stored: &Bytes, change: fn(&mut BTreeMap<String, String>)) -> Option<Bytes> {
+    let mut message = QueueMessage::decode(stored.clone()).ok()?;
+    change(&mut message.tags);
+
+    Some(message.encode_to_vec().into())
 }
 
 /// Encodes `response` with `messages`, which are stored messages of `channel`. Each body is copied once, into a buffer

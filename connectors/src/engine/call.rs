@@ -32,6 +32,6 @@ impl Caller<'_> {
 
         let group = &job.wait_group;
         let remaining_wait = || self.waits.end_of(group).map(|end| end - Instant::now());
-        self.chain.resume(request, &mut job.progress, &remaining_wait).await
+        self.chain.resume(request, &mut job.progress, &remaining_wait, job.payload.held()).await
     }
 }

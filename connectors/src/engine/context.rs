@@ -12,7 +12,7 @@ use super::job::{Payload, RetryRule};
 use super::state::State;
 use super::waits::WaitGroup;
 use crate::binding::{Binding, Order, SourceType};
-use crate::broker::{Broker, Delivery, Pattern, Policy, QueueRule, QueueScope, QueueWait, StoredConsumer};
+use crate::broker::{Broker, Delivery, HeldMessage, Pattern, Policy, QueueRule, QueueScope, QueueWait, StoredConsumer};
 use crate::dead_letter::DeadLetter;
 use crate::middleware::Chain;
 use crate::middleware::metrics::Metrics;
@@ -189,6 +189,10 @@ impl Payload for StoredMessage {
 
     fn source_key(&self) -> Option<&str> {
         self.ordering_key.as_deref().or_else(|| self.consumer.key_of(&self.message))
+    }
+
+    fn held(&self) -> Option<HeldMessage<'_>> {
+        Some(HeldMessage { consumer: &*self.consumer, sequence: self.sequence })
     }
 
     fn share_wait(&self, id: u64, group: &WaitGroup, delay: Duration) {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::held::{Blocker, Hold, MAX_PREVIEW_BYTES};
 use super::waits::WaitGroup;
 use crate::binding::Order;
-use crate::broker::QueueRule;
+use crate::broker::{HeldMessage, QueueRule};
 use crate::runtime::Instant;
 use crate::source::OnError;
 use crate::{Failure, Message, Progress, Request};
@@ -34,6 +34,11 @@ pub(super) trait Payload: Send + 'static {
     /// Returns what the rule of its queue says after this many failures, as far as the binding follows it.
     fn queue_rule(&self, _attempts: u32) -> QueueRule {
         QueueRule::default()
+    }
+
+    /// Returns its consumer and its sequence, if it is a stored message.
+    fn held(&self) -> Option<HeldMessage<'_>> {
+        None
     }
 
     /// Makes its queue wait too. `id` is its fingerprint.
@@ -80,6 +85,8 @@ pub(super) struct Job<P> {
     pub(super) hold: Option<Hold>,
     /// How many attempts found the target unavailable.
     pub(super) stalls: u32,
+    /// Whether its next attempt is a retry that the rate limits of its queue have not counted yet.
+    pub(super) needs_retry_turn: bool,
     /// What a `Retry-After` for its last request covers.
     pub(super) wait_group: WaitGroup,
     /// Whether such a wait is also for the other consumers of its queue.
@@ -106,6 +113,7 @@ impl<P: Payload> Job<P> {
             is_at_fault: false,
             hold: None,
             stalls: 0,
+            needs_retry_turn: false,
             wait_group: WaitGroup::All,
             shares_wait: false,
             priority: 0,

@@ -26,6 +26,7 @@ use self::rate_limit::RateLimit;
 use self::retry::Retry;
 use self::unapplied::UnappliedWrites;
 use crate::binding::Order;
+use crate::broker::HeldMessage;
 use crate::trace::{RequestSpan, RequestTracer};
 use crate::{BatchOutcome, Batching, Failure, Progress, Request, Response, Target, Values, runtime};
 
@@ -85,7 +86,7 @@ impl Chain {
     }
 
     fn pacing<'a>(&'a self, remaining_wait: RemainingWait<'a>) -> Pacing<'a> {
-        Pacing { rate: &self.rate, stop: &self.stop, remaining_wait }
+        Pacing { rate: &self.rate, stop: &self.stop, remaining_wait, held: None }
     }
 
     /// Executes a request. Dropping the future cancels the request.
@@ -94,7 +95,7 @@ impl Chain {
     ///
     /// The [`Failure`] of the last attempt, with a message that lists all attempts.
     pub async fn execute(&self, request: Request) -> Result<Response, Failure> {
-        self.resume(request, &mut Progress::default(), &|| None).await
+        self.resume(request, &mut Progress::default(), &|| None, None).await
     }
 
     /// Executes the part of a request that earlier attempts have left.
@@ -103,8 +104,9 @@ impl Chain {
         mut request: Request,
         progress: &mut Progress,
         remaining_wait: RemainingWait<'_>,
+        held: Option<HeldMessage<'_>>,
     ) -> Result<Response, Failure> {
-        let pacing = self.pacing(remaining_wait);
+        let pacing = Pacing { held, ..self.pacing(remaining_wait) };
         pacing.check_wait()?;
 
         self.metadata.apply(&mut request.metadata);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use super::rate_limit::RateLimit;
+use crate::broker::HeldMessage;
 use crate::{Failure, runtime};
 
 /// Returns how much longer the target wants no call for a request, if it has sent `Retry-After`.
@@ -17,6 +18,8 @@ pub(super) struct Pacing<'a> {
     /// Ends the waits, because the binding is stopping.
     pub(super) stop: &'a CancellationToken,
     pub(super) remaining_wait: RemainingWait<'a>,
+    /// The stored message that the request is for, if it is for one.
+    pub(super) held: Option<HeldMessage<'a>>,
 }
 
 impl Pacing<'_> {
@@ -36,9 +39,19 @@ impl Pacing<'_> {
         }
     }
 
-    /// Waits between two attempts.
-    pub(super) async fn sleep(&self, delay: Duration) -> Result<(), Failure> {
-        self.unless_stopped(runtime::sleep(delay), delay).await
+    /// Waits between two attempts: for `delay`, and then for the rate limits of the message's queue.
+    pub(super) async fn wait_for_retry(&self, delay: Duration) -> Result<(), Failure> {
+        let wait = async {
+            runtime::sleep(delay).await;
+
+            while let Some(held) = self.held
+                && let Some(delay) = held.take_retry_turn().await
+            {
+                runtime::sleep(delay).await;
+            }
+        };
+
+        self.unless_stopped(wait, delay).await
     }
 
     async fn unless_stopped(&self, wait: impl Future<Output = ()>, delay: Duration) -> Result<(), Failure> {

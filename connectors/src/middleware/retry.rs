@@ -101,7 +101,7 @@ impl Retry {
             }
             tracing::debug!(attempt, failure = %failure.one_line(), "attempt failed; retrying");
             metrics.count_retry();
-            pacing.sleep(delay).await?;
+            pacing.wait_for_retry(delay).await?;
         }
     }
 
@@ -161,7 +161,7 @@ mod tests {
         let mut progress = Progress::default();
         let rate = RateLimit::new(&values);
         let stop = CancellationToken::new();
-        let pacing = Pacing { rate: &rate, stop: &stop, remaining_wait: &|| None };
+        let pacing = Pacing { rate: &rate, stop: &stop, remaining_wait: &|| None, held: None };
         let result = retry.run(Request::default(), &mut progress, &Metrics::default(), &pacing, &target).await;
         (result, target.2.into_inner(), begin.elapsed())
     }

@@ -29,8 +29,10 @@ pub struct PauseQuery {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct QueueKey {
-    /// The key. It is empty for the messages without one, and null if it exceeds 1 KiB or cannot be read.
+    /// The key. It is empty for the messages without the tag, and null if it exceeds 1 KiB, cannot be read or is `keyless`.
     pub key: Option<String>,
+    /// Whether this entry stands for the messages that got no key, such as those that were sent before the rule was set.
+    pub keyless: bool,
     /// Its unsettled messages, including those in flight. Delayed ones do not count.
     pub backlog: u64,
     /// How many of them are in flight.

@@ -9,7 +9,7 @@ use crate::options::QueueKey;
 /// Memory used per key, wait and lease.
 const KEY_BYTES: u64 = 48;
 const WAIT_BYTES: u64 = 32;
-const LEASE_BYTES: u64 = 96;
+const LEASE_BYTES: u64 = 112;
 
 /// A delivery that outlives its consumer's connection. Its message is in flight until an operation ends the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +20,8 @@ pub struct Lease {
     pub began: u64,
     /// When it becomes overdue, in nanoseconds.
     pub until: u64,
+    /// The duration that it began with, in milliseconds.
+    pub duration_ms: u64,
 }
 
 /// The state of a key that has messages.

@@ -231,7 +231,7 @@ fn check_keys() {
             ("message of a shared full key", count, sends(count, 0, |_| fair(QueueKey::new(1, 1))), 72),
             ("message with its own full key", count, sends(count, 0, |key| fair(key.into())), 128),
             ("wait", count, jobs(count, postpone), 40),
-            ("lease", count, jobs(count, lease), 112),
+            ("lease", count, jobs(count, lease), 128),
             ("unique key", count, unique, 150),
             ("de-duplication key", count, dedup, 68),
             ("message with a key", count, keyed, 72),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kubemq_broker::limits::MAX_MOVE_ITEMS;
-use kubemq_broker::{Channel, ChannelId, DeliveryOrder, Feature, Kind, MessageCopy, MoveItem};
+use kubemq_broker::{Cause, Channel, ChannelId, DeliveryOrder, Feature, Kind, MessageCopy, MoveItem};
 use kubemq_formats::{Enqueue, Message};
 use kubemq_gateway::send::{DeadLetter, Original};
 use kubemq_gateway::{AsOf, Delivery, Error, Session, validate};
@@ -63,9 +63,12 @@ pub async fn correct(
     let gone = || position.gone(&format!("queues/{queue}"));
     let channel = channel_as_of(session, Kind::Queue, queue, correction.as_of)?.channel;
     let (mut original, delivery) = read(session, channel, position).await?.ok_or_else(gone)?;
-    let sent = delivery.as_sent(Kind::Queue, queue).ok_or_else(gone)?;
+    let mut sent = delivery.as_sent(Kind::Queue, queue).ok_or_else(gone)?;
     let policy = sent.policy.clone().unwrap_or_default();
     let letter = gateway.arrivals().dead_letter(queue, &delivery, &policy, &sent.message.tags);
+    if delivery.death.is_some_and(|death| death.cause == Cause::Binding) {
+        DeadLetter::remove_worker_record(&mut sent.message.tags);
+    }
 
     let target = target(session, queue, letter.as_ref(), correction.to.as_deref())?;
     if let Original::Stored { sequence, expires_at, successors, .. } = &mut original

@@ -18,7 +18,7 @@ use crate::state::{channel_id, require_feature};
 pub const MAX_PAUSED_QUEUES: usize = 1000;
 /// The max number of keys that are paused at the same time, in all queues.
 pub const MAX_PAUSED_KEYS: usize = 1000;
-/// The max size of a key that is paused or listed.
+/// The max size of a key whose text is listed, or kept with its pause.
 pub const MAX_KEY_BYTES: usize = 1024;
 /// The max number of pauses of deleted queues that one change removes from the catalog.
 const MAX_REMOVALS: usize = 48;
@@ -56,13 +56,13 @@ pub async fn set_paused(
 
     let target = Target { queue, key: key.map(queue_key) };
     let mut steps = session.gateway().state().read_local(|state| prepare(state, target, is_paused))?;
-    let content = key.map_or(Value::Bool(true), Value::from);
+    let content = key.filter(|key| key.len() <= MAX_KEY_BYTES).map_or(Value::Bool(true), Value::from);
     steps.push(target.write(is_paused.then_some(&content))?);
 
     let mut event =
         AuditEvent::on_channel(if is_paused { "channel.pause" } else { "channel.resume" }, Kind::Queue, name);
     if let Some(key) = key {
-        event = event.with("key", key);
+        event = event.with("key", audited_key(key));
     }
 
     match audit::commit(session, steps, event).await {
@@ -72,12 +72,17 @@ pub async fn set_paused(
     }
 }
 
-/// Returns the text of a key if it is paused.
+/// Returns as much of a key as an audit record keeps.
+pub(crate) fn audited_key(key: &str) -> &str {
+    key.get(..key.floor_char_boundary(MAX_KEY_BYTES)).unwrap_or(key)
+}
+
+/// Returns the text of a key if it is paused, unless it is too long.
 pub(crate) fn paused_key_text(documents: &Documents, queue: ChannelId, key: QueueKey) -> Option<String> {
     serde_json::from_slice(&documents.get(&key_pause_name(queue, key))?.value).ok()
 }
 
-/// Rejects a key whose pause would hold back nothing, or could not be listed.
+/// Rejects a key whose pause would hold back nothing.
 fn check_key(session: &Session, queue: &str, key: &str) -> Result<(), ManagementError> {
     let settings = session.gateway().state().rules().resolve(Kind::Queue, queue);
     let Some(settings) = settings.filter(|settings| settings.key_by().is_some()) else {
@@ -89,9 +94,6 @@ fn check_key(session: &Session, queue: &str, key: &str) -> Result<(), Management
 
     if key.is_empty() && settings.fair_by.is_none() {
         return Err(ManagementError::invalid("key", "is empty, and only fairBy gives a key to messages without one"));
-    }
-    if key.len() > MAX_KEY_BYTES {
-        return Err(ManagementError::invalid("key", format!("is longer than {MAX_KEY_BYTES} bytes")));
     }
     Ok(())
 }

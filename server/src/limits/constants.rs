@@ -377,7 +377,7 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     ("jobs that have not ended", Count(management::jobs::MAX_RUNNING_JOBS as u64)),
     ("queues that are paused", Count(management::pauses::MAX_PAUSED_QUEUES as u64)),
     ("keys that are paused, in all queues", Count(management::pauses::MAX_PAUSED_KEYS as u64)),
-    ("size of a key that is paused or listed", Bytes(management::pauses::MAX_KEY_BYTES as u64)),
+    ("size of a key whose text is listed", Bytes(management::pauses::MAX_KEY_BYTES as u64)),
     ("sequences that a job names", Count(management::jobs::MAX_JOB_SEQUENCES as u64)),
     ("ended jobs that are kept", Count(management::jobs::MAX_ENDED_JOBS as u64)),
     ("size of the audit trail", Bytes(maintenance::audit::MAX_AUDIT_BYTES)),

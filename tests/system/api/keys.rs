@@ -245,6 +245,49 @@ async fn many_keys_are_listed_in_pages_and_add_no_metrics() {
 }
 
 #[tokio::test]
+async fn messages_from_before_the_rule_are_listed_together() {
+    let server = Server::start().await;
+    let api = Api::of(&server);
+    send_jobs(&server, "q", &["acme1", "zeta1", "zeta2"]).await;
+    assert_eq!(api.get(KEYS).await["items"], json!([]));
+
+    let mut worker = Worker::connect(&server, "q").await;
+    worker.take_expected("acme1").await;
+    set_rule([&server], "q", &json!({"fairBy": "tags.tenant", "maxInFlightPerKey": 1})).await;
+    send_jobs(&server, "q", &["acme2"]).await;
+
+    let page = api.get(KEYS).await;
+    let expected = json!([[null, true, 3, 1, null], ["acme", false, 1, 0, null]]);
+    assert_eq!(rows(&page, &["key", "keyless", "backlog", "inFlight", "limitedBy"]), expected);
+    assert_eq!(page["items"][0]["oldestAt"], api.get(&format!("{QUEUE}/messages/1")).await["time"]);
+
+    let table = server.manage(&["queues", "keys", "q", "--output", "table"]).await;
+    assert!(table.contains("(no key assigned)"), "{table}");
+}
+
+#[tokio::test]
+async fn a_key_that_is_too_long_to_be_listed_can_be_paused() {
+    let server = Server::start().await;
+    let api = Api::of(&server);
+    let key = "k".repeat(5000);
+    let job = format!("{key}1");
+    set_rule([&server], "q", &json!({"fairBy": "tags.tenant"})).await;
+    send_jobs(&server, "q", &["acme1"]).await;
+
+    server.manage(&["queues", "pause", "q", "--queue-key", &key]).await;
+    let expected = json!([[null, 0, true], ["acme", 1, false]]);
+    assert_eq!(rows(&api.get(KEYS).await, &["key", "backlog", "paused"]), expected);
+
+    send_jobs(&server, "q", &[&job]).await;
+    let mut worker = Worker::connect(&server, "q").await;
+    worker.take_expected("acme1").await;
+    worker.assert_gets_nothing().await;
+
+    server.manage(&["queues", "resume", "q", "--queue-key", &key]).await;
+    worker.take_expected(&job).await;
+}
+
+#[tokio::test]
 async fn a_pause_that_would_hold_back_nothing_is_rejected() {
     let server = Server::start().await;
     let api = Api::of(&server);
@@ -257,7 +300,6 @@ async fn a_pause_that_would_hold_back_nothing_is_rejected() {
 
     set_rule([&server], "q", &json!({"orderBy": "tags.tenant"})).await;
     assert_eq!(pause("").await, (422, "key".into()));
-    assert_eq!(pause(&"k".repeat(1025)).await, (422, "key".into()));
     assert_eq!(fields(&api.get(QUEUE).await, &["paused", "pausedKeys"]), json!([false, 0]));
 }
 

@@ -3,12 +3,14 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kubemq_proto::kubemq::QueueMessage;
 use kubemq_runtime::OnFailure;
 use kubemq_runtime::task::AbortOnDrop;
 use kubemq_tests::api::Api;
 use kubemq_tests::client::message;
+use kubemq_tests::cluster::Cluster;
 use kubemq_tests::process::free_port;
 use kubemq_tests::wait::{WAIT_TIMEOUT, runtime};
 use kubemq_tests::{Client, Server, wait_until};
@@ -18,8 +20,10 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::TcpStream;
 
 use super::{BindingsFile, bind, endpoint, wait_for_bodies};
+use crate::delivery::job_queues::set_rule;
 
-/// An HTTP service that asks for a wait after the body `limited`, never responds to `slow`, and accepts any other.
+/// An HTTP service that asks for a wait after the body `limited`, never responds to `slow`, fails on those that start with
+/// `broken`, and accepts any other.
 struct Service {
     port: u16,
     bodies: Arc<Mutex<Vec<String>>>,
@@ -74,6 +78,7 @@ async fn serve(client: &mut BufReader<TcpStream>, bodies: &Mutex<Vec<String>>) -
     let status = match body.as_str() {
         "slow" => return Ok(false),
         "limited" => "429 Too Many Requests\r\nretry-after: 3600",
+        body if body.starts_with("broken") => "500 Internal Server Error",
         _ => "200 OK",
     };
     client.write_all(format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n").as_bytes()).await?;
@@ -319,4 +324,45 @@ async fn a_narrow_wait_in_strict_order_is_rejected_or_shown() {
     bind(&api, "b", default_binding(&service, "key")).await;
     Client::connect(&server.grpc()).await.fill_with([service.webhook("ann", "limited")]).await;
     wait_until_covered(&api, "the messages of one key and holds up all others").await;
+}
+
+/// Sends webhooks that fail, and checks that the calls are `interval` apart until each was tried four times.
+async fn assert_retries_are_paced(server: &Server, service: &Service, count: usize, interval: Duration) {
+    let bodies: Vec<String> = (0..count).map(|number| format!("broken {number}")).collect();
+    let began = runtime().clock.now();
+    Client::connect(&server.grpc()).await.fill_with(bodies.iter().map(|body| service.webhook("ann", body))).await;
+
+    let calls = wait_until("four attempts at each webhook", WAIT_TIMEOUT, async || {
+        let calls = service.bodies();
+        let is_done = bodies.iter().all(|body| calls.iter().filter(|call| *call == body).count() >= 4);
+        is_done.then_some(u32::try_from(calls.len()).unwrap())
+    })
+    .await;
+
+    let elapsed = runtime().clock.now().since(began);
+    assert!(elapsed >= interval * (calls - 1), "{calls} calls in {elapsed:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_retries_of_a_binding_keep_to_the_rate_of_their_key() {
+    let server = Server::start().await;
+    let service = Service::start();
+    set_rule([&server], "hooks", &json!({"fairBy": "tags.tenant", "maxDeliveryRatePerKey": "40/m"})).await;
+    bind(&Api::of(&server), "b", default_binding(&service, "all")).await;
+
+    assert_retries_are_paced(&server, &service, 1, Duration::from_millis(1450)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retry_attempts_on_all_nodes_share_the_rate_of_their_queue() {
+    let cluster = Cluster::start().await;
+    let service = Service::start();
+    set_rule(&cluster.nodes, "hooks", &json!({"maxDeliveryRate": "10/s"})).await;
+
+    let mut binding = default_binding(&service, "message");
+    binding["order"] = "none".into();
+    binding["properties"] = json!({"retry_attempts": 4, "retry_delay_milliseconds": 0});
+    bind(&Api::of(&cluster.nodes[0]), "b", binding).await;
+
+    assert_retries_are_paced(&cluster.nodes[0], &service, 3, Duration::from_millis(95)).await;
 }

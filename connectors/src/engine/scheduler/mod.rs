@@ -31,6 +31,7 @@ use super::state::State;
 use super::turns::Turns;
 use super::waits::WaitGroup;
 use crate::binding::Order;
+use crate::broker::HeldMessage;
 use crate::middleware::Chain;
 use crate::runtime::{self, Instant};
 use crate::source::OnError;
@@ -245,6 +246,11 @@ impl<P: Payload> Scheduler<P> {
         });
 
         self.in_flight.push(Box::pin(async move {
+            if let Some(delay) = take_retry_turns(&mut jobs).await {
+                let outcome = BatchOutcome::failed(Failure::deferred("the queue's rate limit is reached", delay));
+                return Attempt { jobs, outcome, is_accepted: false };
+            }
+
             let caller = Caller { chain: &chain, waits: &state.waits, order: &order };
             let (outcome, is_accepted) = match transform {
                 Some((transform, binding, turn)) => {
@@ -392,7 +398,7 @@ impl<P: Payload> Scheduler<P> {
         for (response, job) in outcome.confirmed.into_iter().zip(&mut jobs) {
             self.conclude(job, Verdict::Confirmed(response));
         }
-        let jobs: Vec<Job<P>> = jobs.collect();
+        let mut jobs: Vec<Job<P>> = jobs.collect();
         let Some(failure) = outcome.failure else {
             self.backlog.put_back(jobs);
             return self.end_idle_outage();
@@ -401,6 +407,8 @@ impl<P: Payload> Scheduler<P> {
         if let Some(delay) = failure.deferral() {
             return self.backlog.postpone(jobs, Instant::now() + delay);
         }
+
+        jobs.iter_mut().for_each(|job| job.needs_retry_turn = true);
 
         let failure = reclassify(failure);
         if is_alone {
@@ -468,6 +476,18 @@ fn reclassify(failure: Failure) -> Failure {
     let is_counted_timeout = failure.is_timeout() && failure.class() == FailureClass::Retryable;
 
     if is_counted_timeout || failure.is_partial() { Failure::ambiguous(failure) } else { failure }
+}
+
+/// Counts the retries among `jobs` against the rate limits of their queue. Returns how long they must wait, if at all.
+async fn take_retry_turns<P: Payload>(jobs: &mut [Job<P>]) -> Option<Duration> {
+    for job in jobs.iter_mut().filter(|job| job.needs_retry_turn) {
+        let turn = OptionFuture::from(job.payload.held().map(HeldMessage::take_retry_turn));
+        if let Some(delay) = turn.await.flatten() {
+            return Some(delay);
+        }
+        job.needs_retry_turn = false;
+    }
+    None
 }
 
 /// Sends messages that have no transform.

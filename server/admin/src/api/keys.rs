@@ -49,6 +49,7 @@ async fn list_keys(
 fn describe(key: ListedKey) -> QueueKey {
     QueueKey {
         key: key.text,
+        keyless: key.is_keyless,
         backlog: key.backlog,
         in_flight: key.in_flight,
         oldest_at: key.oldest_at.map(time::format),

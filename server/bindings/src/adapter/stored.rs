@@ -217,6 +217,15 @@ impl StoredConsumer for QueueConsumer {
         abandoned.await.map(drop).map_err(Failure::unavailable)
     }
 
+    async fn take_retry_turn(&self, sequence: u64) -> Option<Duration> {
+        if !self.has_rate() {
+            return None;
+        }
+
+        let queue = self.held.lock().iter().find(|held| held.holds(sequence))?.channel_id()?;
+        self.consumer.take_retry_turn(queue, sequence).await
+    }
+
     fn rule(&self, attempts: u32) -> QueueRule {
         let session = self.consumer.session();
         let source = self.consumer.channel();

@@ -76,12 +76,16 @@ impl Operation {
     #[inline]
     fn into_message(self) -> Option<LoggedMessage> {
         match self {
-            Self::Publish { channel, expiration_ms, message, .. } => {
-                Some(LoggedMessage { channel: Some(channel), expiration_ms, message })
+            Self::Publish { channel, expiration_ms, options, message, .. } => {
+                let is_dead_letter = options.is_some_and(|options| options.death.is_some());
+                Some(LoggedMessage { channel: Some(channel), expiration_ms, is_dead_letter, message })
             }
-            Self::Route { header, message, .. } => {
-                Some(LoggedMessage { channel: None, expiration_ms: header.expiration_ms, message })
-            }
+            Self::Route { header, message, .. } => Some(LoggedMessage {
+                channel: None,
+                expiration_ms: header.expiration_ms,
+                is_dead_letter: false,
+                message,
+            }),
             _ => None,
         }
     }

@@ -146,6 +146,8 @@ pub struct LoggedMessage {
     pub channel: Option<Name>,
     /// Its TTL in milliseconds, wherever it is not a copy; 0 means that it never expires.
     pub expiration_ms: u64,
+    /// Whether it was published as a dead letter, with its record in its tags.
+    pub is_dead_letter: bool,
     /// The encoded message.
     pub message: Bytes,
 }

@@ -50,6 +50,7 @@ impl Keys {
 
 fn row(key: &QueueKey, now: &str) -> Vec<String> {
     let text = match key.key.as_deref() {
+        None if key.keyless => "(no key assigned)".to_owned(),
         None => "(unknown)".to_owned(),
         Some("") => "(none)".to_owned(),
         Some(text) => units::shorten(text, MAX_KEY_CHARACTERS),

@@ -25,7 +25,7 @@ use kubemq_status::clients::Clients;
 pub use self::backlog::{Backlog, BacklogCounts};
 pub use self::key_backlog::KeyBacklog;
 use self::key_backlog::RecentCounts;
-pub use self::restrictions::{KeyStatus, KeyStatuses, Restriction};
+pub use self::restrictions::{KEYLESS, KeyStatus, KeyStatuses, Restriction};
 use super::client_limits::ClientLimiter;
 use super::common::Common;
 use super::notices::Notices;

@@ -20,6 +20,9 @@ use super::Inspector;
 /// How long the other nodes may take to respond.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Stands for the messages without a key, among the keys whose statuses are requested. No text is known to have this hash.
+pub const KEYLESS: QueueKey = QueueKey::new(0, 1);
+
 /// What keeps messages from being delivered. Times are in cluster time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Restriction {
@@ -93,15 +96,19 @@ impl Inspector {
             self.shared_state.view(|view| {
                 let Some(channel) = view.state().channel_by_id(queue) else { return KeyStatuses::default() };
                 let conditions = Conditions::of(view, channel, deliveries.queue, now);
+                let without_key = conditions.of_key(false, None, Deliveries::default());
 
                 let of_key = |(key, deliveries): (&QueueKey, Deliveries)| {
                     let wait_end = Some(key_wait_end(channel, *key)).filter(|end| *end > now);
-                    let restriction = conditions.of_key(view.is_key_paused(queue, *key), wait_end, deliveries);
+                    let restriction = match *key {
+                        KEYLESS => without_key,
+                        key => conditions.of_key(view.is_key_paused(queue, key), wait_end, deliveries),
+                    };
                     (*key, KeyStatus { in_flight: deliveries.in_flight, wait_end, restriction })
                 };
                 let by_key = request.keys.iter().zip(deliveries.keys).map(of_key).collect();
 
-                KeyStatuses { by_key, without_key: conditions.of_key(false, None, Deliveries::default()), missing }
+                KeyStatuses { by_key, without_key, missing }
             })
         }
         .boxed()
@@ -138,8 +145,9 @@ impl Inspector {
             for part in in_flight.chunks(MAX_SKIPPED_PER_TURN).filter(|_| !keys.is_empty()) {
                 self.shared_state.read(|state| {
                     let Some(channel) = state.channel_by_id(*queue) else { return };
-                    for key in part.iter().filter_map(|sequence| channel.order(*sequence).key()) {
-                        counts.entry(channel.keyed().comparable(key)).and_modify(|count| *count += 1);
+                    for key in part.iter().map(|sequence| channel.order(*sequence).key()) {
+                        let key = key.map_or(KEYLESS, |key| channel.keyed().comparable(key));
+                        counts.entry(key).and_modify(|count| *count += 1);
                     }
                 });
                 tokio::task::yield_now().await;

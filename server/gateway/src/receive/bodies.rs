@@ -24,6 +24,7 @@ use kubemq_storage::log::{CachedEntry, PartRead};
 
 use super::QueueReader;
 use crate::Delivery;
+use crate::send::DeadLetter;
 
 /// How many bytes of messages a receive, a peek or a search reads from disk at a time.
 pub(crate) const PREFETCH_BYTES: u64 = 1 << 20;
@@ -199,11 +200,14 @@ impl QueueReader {
     /// Decodes the log's operation for a reserved message.
     pub(crate) fn deliver(&self, message: &Reserved, time: u64, operation: &Bytes) -> Result<Delivery, Unreadable> {
         let operation = Operation::decode_message(operation).map_err(|error| Unreadable::Content(error.to_string()))?;
-        let Some(LoggedMessage { expiration_ms, message: body, .. }) = operation else {
+        let Some(LoggedMessage { expiration_ms, is_dead_letter, message: body, .. }) = operation else {
             return Err(Unreadable::Content("an operation without a message".to_owned()));
         };
 
         let mut delivery = delivery_of(message, time, expiration_ms, body);
+        if is_dead_letter {
+            DeadLetter::remove_outdated_record(&mut delivery);
+        }
         if delivery.cleared_policy && !self.is_strict {
             // Dead letters wait for an operator and never expire. Earlier versions stored them with the message's
             // remaining TTL.

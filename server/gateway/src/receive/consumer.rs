@@ -6,12 +6,14 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{Feature, Kind};
+use kubemq_broker::{ChannelId, Feature, Kind};
 use kubemq_formats::Dequeued;
 use kubemq_policy::access::Action;
 use kubemq_proto::stored::Attributes;
+use kubemq_replica::dispatch::RetryTurn;
 use kubemq_replica::response_budget::MemoryReservation;
 use kubemq_replica::{LEADER_TIMEOUT, Unavailable, WallClock};
 use kubemq_runtime::Instant;
@@ -29,6 +31,8 @@ use crate::{Delivery, Error, Session};
 
 /// The space reserved in a response for everything but the messages: ids, some of which the client chooses.
 pub const RESPONSE_OVERHEAD_BYTES: u64 = 64 * 1024;
+/// How soon a retry requests its turn again if no leader has responded.
+const RETRY_TURN_BACKOFF: Duration = Duration::from_millis(250);
 
 /// The caller's operations that take messages from queues.
 #[derive(Clone, Copy)]
@@ -234,6 +238,24 @@ impl Consumer {
         successors.register_holder(&self.session.caller, &self.client);
         successors.trace(self.session.gateway.traces().tracer(), &self.client);
         Ok(successors)
+    }
+
+    /// Counts another attempt at a message that this consumer holds against the rates of its queue, like a redelivery.
+    /// Returns `None` once the attempt may start, or else after what time to call this again. It waits only briefly.
+    pub async fn take_retry_turn(&self, queue: ChannelId, sequence: u64) -> Option<Duration> {
+        let reader = self.reader();
+        if !reader.state.supports(Feature::Jobs) {
+            return None;
+        }
+
+        match reader.leadership.retry_turn(queue, sequence).await {
+            Some(RetryTurn::Granted(wait)) => {
+                reader.clock.sleep(wait).await;
+                None
+            }
+            Some(RetryTurn::TooEarly(wait)) => Some(wait),
+            None => Some(RETRY_TURN_BACKOFF),
+        }
     }
 
     /// Receives messages and acknowledges them for the client. Cancel safe: if the future is dropped before the

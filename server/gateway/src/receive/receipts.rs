@@ -51,26 +51,24 @@ impl Receiver<'_> {
         let look_up = |state: &State| {
             let queue = state.channel_by_id(receipt.queue).filter(|queue| queue.kind() == Kind::Queue)?;
             let lease = queue.jobs().lease(receipt.sequence).filter(|lease| lease.token == receipt.token);
-            Some((queue.name().to_string(), lease.is_some()))
+            Some((queue.name().to_string(), lease))
         };
 
         // This node may not have applied the lease yet.
         let found = match gateway.state().read_local(look_up) {
-            held @ Some((_, true)) => held,
+            held @ Some((_, Some(_))) => held,
             _ => gateway.state().read(look_up).await?,
         };
-        let Some((queue, is_held)) = found else { return Ok(false) };
+        let Some((queue, lease)) = found else { return Ok(false) };
         self.session.check(client, Kind::Queue, &queue, Action::Read)?;
-        if !is_held {
-            return Ok(false);
-        }
+        let Some(lease) = lease else { return Ok(false) };
 
         let sequences = Sequences::one(receipt.sequence);
         let operations = match action {
             LeaseAction::Extend => {
-                // Without its rule, a lease runs out.
+                // A running job keeps its lease if the rule is removed, as it does on an open stream.
                 let duration = self.reader().rules.resolve(Kind::Queue, &queue).and_then(|settings| settings.lease);
-                let Some(duration) = duration else { return Ok(true) };
+                let duration = duration.unwrap_or(Duration::from_millis(lease.duration_ms));
                 vec![gateway.settlements().extension(&queue, sequences, receipt.token, duration).on(receipt.queue)]
             }
             LeaseAction::Ack => {

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use kubemq_broker::{Channel, ChannelId, Feature, Kind, QueueKey, State};
 use kubemq_formats::Message;
-use kubemq_gateway::inspect::{KeyBacklog, Restriction};
+use kubemq_gateway::inspect::{KEYLESS, KeyBacklog, Restriction};
 use kubemq_gateway::{Gateway, Session, queue_key};
 
 use super::{Browser, readable};
 use crate::audit::AuditEvent;
 use crate::error::ManagementError;
-use crate::pauses::{MAX_KEY_BYTES, paused_key_text};
+use crate::pauses::{MAX_KEY_BYTES, audited_key, paused_key_text};
 use crate::scan::SCAN_TIMEOUT;
 
 /// Selects some keys of a queue.
@@ -32,11 +32,19 @@ pub struct KeyRank {
     hash: (u32, u64),
 }
 
+impl KeyRank {
+    fn new(key: QueueKey, backlog: &KeyBacklog, is_paused: bool) -> Self {
+        Self { is_active: !is_paused, inverted_backlog: u32::MAX - backlog.messages, hash: (key.first(), key.rest()) }
+    }
+}
+
 /// A key that has stored messages or is paused. Times are nanoseconds since the Unix epoch.
 #[derive(Clone, Debug)]
 pub struct ListedKey {
     /// Its text, unless that is too long or cannot be read.
     pub text: Option<String>,
+    /// Whether it stands for the messages that have no key, such as those that were sent before the rule was set.
+    pub is_keyless: bool,
     /// The number of its stored messages.
     pub backlog: u64,
     /// How many of them are in flight.
@@ -89,6 +97,10 @@ impl Browser {
 
         let slot = self.scanner.slot(gateway).await?;
         let mut candidates = candidates(gateway, queue, search.key.as_deref()).await;
+        if search.key.is_none() {
+            candidates.extend(keyless(gateway, queue, name).await?);
+        }
+
         let total = candidates.len() as u64;
         candidates.retain(|candidate| Some(candidate.rank) > search.after);
 
@@ -105,7 +117,8 @@ impl Browser {
         drop(slot);
 
         if !candidates.is_empty() {
-            let event = AuditEvent::on_channel("channel.keys", Kind::Queue, name).with("key", &search.key);
+            let key = search.key.as_deref().map(audited_key);
+            let event = AuditEvent::on_channel("channel.keys", Kind::Queue, name).with("key", key);
             self.audit_read(session, event).await;
         }
 
@@ -117,9 +130,10 @@ impl Browser {
 
             ListedKey {
                 text,
+                is_keyless: key == KEYLESS,
                 backlog: messages,
                 in_flight: status.in_flight.min(messages),
-                oldest_at: (messages > 0).then(|| gateway.time().past_wall_time(backlog.oldest_time)),
+                oldest_at: (backlog.oldest_time > 0).then(|| gateway.time().past_wall_time(backlog.oldest_time)),
                 is_paused: !rank.is_active,
                 wait_end: status.wait_end.map(|end| gateway.time().offset().to_wall_time(end)),
                 restriction: status.restriction,
@@ -150,12 +164,34 @@ async fn candidates(gateway: &Gateway, queue: ChannelId, wanted: Option<&str>) -
 
     let describe = |(key, backlog): (QueueKey, KeyBacklog)| {
         let pause = paused_texts.remove(&key);
-        let hash = (key.first(), key.rest());
-        let rank = KeyRank { is_active: pause.is_none(), inverted_backlog: u32::MAX - backlog.messages, hash };
+        let rank = KeyRank::new(key, &backlog, pause.is_some());
 
         Candidate { rank, key, backlog, text: pause.flatten().or_else(|| wanted.map(str::to_owned)) }
     };
     backlogs.into_iter().map(describe).collect()
+}
+
+/// Returns the entry for the messages without a key, if there are any in a queue that has keys or a rule for them.
+async fn keyless(gateway: &Gateway, queue: ChannelId, name: &str) -> Result<Option<Candidate>, ManagementError> {
+    let has_rule = gateway.state().rules().resolve(Kind::Queue, name).is_some_and(|it| it.key_by().is_some());
+    let look_up = |state: &State| {
+        let queue = state.channel_by_id(queue).filter(|queue| has_rule || queue.keyed().all > 0)?;
+        let messages = queue.waiting().checked_sub(queue.keyed().all).filter(|messages| *messages > 0)?;
+
+        // Finding the oldest behind messages with a key would take another scan.
+        Some((messages, queue.next_unsettled(0).filter(|head| queue.order(*head).key().is_none())))
+    };
+    let Some((messages, oldest)) = gateway.state().read_local(look_up) else { return Ok(None) };
+
+    let mut backlog = KeyBacklog::default();
+    backlog.messages = u32::try_from(messages).unwrap_or(u32::MAX);
+    if let Some(oldest) = oldest
+        && let Some(location) = gateway.state().index().message(queue, oldest).await?
+    {
+        backlog.oldest_time = gateway.inspector().read_delivery(&location).await?.map_or(0, |delivery| delivery.time);
+    }
+
+    Ok(Some(Candidate { rank: KeyRank::new(KEYLESS, &backlog, false), key: KEYLESS, backlog, text: None }))
 }
 
 /// Completes the first candidates, for as long as a search may take. Returns their number.
@@ -199,5 +235,6 @@ fn is_drained(gateway: &Gateway, queue: ChannelId, candidate: &Candidate) -> boo
         state.channel_by_id(queue).is_some_and(|queue| queue.is_unsettled(candidate.backlog.last_sequence))
     };
 
-    candidate.text.is_none() && !gateway.state().read_local(is_stored)
+    let may_be_drained = candidate.text.is_none() && candidate.rank.is_active && candidate.key != KEYLESS;
+    may_be_drained && !gateway.state().read_local(is_stored)
 }

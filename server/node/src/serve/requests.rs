@@ -34,6 +34,9 @@ impl ServedLink {
             Incoming::CountReady(request, responder) => {
                 self.respond(responder, server.leader.ready_count(request.queue))
             }
+            Incoming::ReserveRetry(request, responder) => {
+                self.respond(responder, std::future::ready(server.leader.retry_turn(request.queue, request.sequence)));
+            }
             Incoming::CountMembers(request, responder) => {
                 self.respond_now(responder, server.shared_state.subscribers().member_counts(&request.channel));
             }

@@ -57,6 +57,7 @@ use self::fetches::WaitingFetches;
 use self::in_flight::InFlightLimit;
 pub(crate) use self::overflow::Overflow;
 pub use self::overflow::{Bounds, MessageSizes};
+pub use self::pace::RetryTurn;
 pub use self::pauses::{KEY_PAUSE_PREFIX, PAUSE_PREFIX, key_pause_name, paused_keys, paused_queues};
 pub(crate) use self::polls::Poll;
 pub use self::polls::{LeaderPoll, PollRequest};
@@ -403,6 +404,19 @@ impl Core {
             }
         }
         self.serve(id);
+    }
+
+    /// Counts the retry of a held message against the rates of its queue, if they allow one soon.
+    fn retry_turn(&mut self, id: ChannelId, sequence: u64) -> Option<RetryTurn> {
+        let channel = self.state.channel_by_id(id)?;
+        let key = channel.order(sequence).key().map(|key| channel.keyed().comparable(key));
+        let rates = self.dispatch.controls.of(channel, || self.dispatch.wakeups.now(self.state.time())).rates;
+
+        let dispatch = self.dispatch.channels.entry(id).or_default();
+        let turn = rates.reserve_retry(&mut dispatch.pace, key);
+        self.dispatch.wakeups.schedule(id, dispatch);
+        self.dispatch.remove_if_idle(id);
+        Some(turn)
     }
 
     /// Records that consumers at `gateway` hold `sequences`, either because an earlier leader delivered them or because

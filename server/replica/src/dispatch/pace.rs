@@ -2,6 +2,7 @@
 //! burst.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use kubemq_broker::QueueKey;
 use kubemq_policy::rules::{DeliveryLimits, Rate};
@@ -14,6 +15,18 @@ use super::queue::Reserved;
 const MAX_CATCH_UP: u64 = 10_000_000;
 /// How many of a queue's latest turns can be returned.
 const MAX_RETURNABLE_TURNS: usize = 256;
+/// The bounds, in nanoseconds, on how early a retry can reserve its turn. The lower one allows for late timers.
+const MIN_RETRY_LEAD: u64 = 20_000_000;
+const MAX_RETRY_LEAD: u64 = 250_000_000;
+
+/// The leader's response to a consumer that wants to retry a message which it holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum RetryTurn {
+    /// The retry is counted against the rates, and may start after this time.
+    Granted(Duration),
+    /// Nothing is counted. The consumer must request a turn again after this time.
+    TooEarly(Duration),
+}
 
 /// Returns the time between two deliveries. It allows for catching up, so that no period has more than the rate's count.
 fn interval(rate: Rate) -> u64 {
@@ -90,27 +103,60 @@ impl Rates {
             debug_assert!(time <= self.now, "a delivery exceeds the rate of its queue");
 
             let pace = pace.get_or_insert_default();
-            let previous = pace.last.replace(time);
+            let previous = pace.record_for_queue(rate, time);
             if !message.is_copy() {
                 pace.add_returnable(Turn { sequence: message.sequence, previous, is_returned: false });
             }
-            pace.obsolete_at = pace.obsolete_at.max(time + interval(rate) + MAX_CATCH_UP);
         }
 
         if let Some((rate, key)) = self.limits.rate_per_key.zip(key) {
             let time = self.key_ready_at(pace.as_deref(), key).max(earliest);
             debug_assert!(time <= self.now, "a delivery exceeds the rate of its key");
 
-            let pace = pace.get_or_insert_default();
-            pace.forget_keys_before(earliest.saturating_sub(interval(rate)));
-            pace.last_by_key.insert(key, time);
-            pace.written.push_back((time, key));
-            pace.obsolete_at = pace.obsolete_at.max(time + interval(rate) + MAX_CATCH_UP);
+            pace.get_or_insert_default().record_for_key(rate, key, time, earliest);
         }
+    }
+
+    /// Counts a retry like a delivery, if its turn is near. The turn is reserved before it is due, because a waiting poll
+    /// would otherwise always get it first. The queue delivers nothing until then, so the lead is about one interval.
+    pub(super) fn reserve_retry(self, pace: &mut Option<Box<Pace>>, key: Option<QueueKey>) -> RetryTurn {
+        let key_ready_at = key.map_or(0, |key| self.key_ready_at(pace.as_deref(), key));
+        let time = self.queue_ready_at(pace.as_deref()).max(key_ready_at).max(self.now);
+        let wait = time - self.now;
+
+        let lead = self.limits.rate.map_or(MAX_RETRY_LEAD, interval).clamp(MIN_RETRY_LEAD, MAX_RETRY_LEAD);
+        if wait > lead {
+            return RetryTurn::TooEarly(Duration::from_nanos(wait - lead));
+        }
+
+        if let Some(rate) = self.limits.rate {
+            let pace = pace.get_or_insert_default();
+            pace.record_for_queue(rate, time);
+            // The schedule must not move back past this turn.
+            pace.returnable.clear();
+        }
+        if let Some((rate, key)) = self.limits.rate_per_key.zip(key) {
+            pace.get_or_insert_default().record_for_key(rate, key, time, self.now.saturating_sub(MAX_CATCH_UP));
+        }
+        RetryTurn::Granted(Duration::from_nanos(wait))
     }
 }
 
 impl Pace {
+    /// Records a turn of the queue, and returns the time of the previous one.
+    fn record_for_queue(&mut self, rate: Rate, time: u64) -> Option<u64> {
+        self.obsolete_at = self.obsolete_at.max(time + interval(rate) + MAX_CATCH_UP);
+        self.last.replace(time)
+    }
+
+    /// Records a turn of a key, and forgets the keys whose turns delay nothing from `earliest` on.
+    fn record_for_key(&mut self, rate: Rate, key: QueueKey, time: u64, earliest: u64) {
+        self.forget_keys_before(earliest.saturating_sub(interval(rate)));
+        self.last_by_key.insert(key, time);
+        self.written.push_back((time, key));
+        self.obsolete_at = self.obsolete_at.max(time + interval(rate) + MAX_CATCH_UP);
+    }
+
     fn add_returnable(&mut self, turn: Turn) {
         if self.returnable.len() == MAX_RETURNABLE_TURNS {
             self.returnable.pop_front();

@@ -23,7 +23,7 @@ use super::message::{
 };
 use super::ports::{PortRequest, Route};
 use super::request::{Request, RequestError, ResponseCodec};
-use crate::dispatch::Reserved;
+use crate::dispatch::{Reserved, RetryTurn};
 
 /// A request in its wire form, with its payloads. The link sets the call number.
 pub struct EncodedRequest {
@@ -251,6 +251,28 @@ impl Request for CountReady {
 
 impl JsonResponse for u64 {}
 
+/// Asks the leader to count the retry of a held message against the rates of its queue. Any other node rejects the request.
+/// Needs protocol level 9.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ReserveRetry {
+    /// The queue.
+    pub queue: ChannelId,
+    /// The message.
+    pub sequence: u64,
+}
+
+impl Request for ReserveRetry {
+    type Response = RetryTurn;
+    type Transport = Link;
+
+    fn encode(self) -> EncodedRequest {
+        let sequences = vec![self.sequence];
+        WireRequest::ReserveRetry(HoldersRequest { call: 0, channel: self.queue.0, sequences }).into()
+    }
+}
+
+impl JsonResponse for RetryTurn {}
+
 /// Asks a node to end the queue streams of a consumer that has opened a new one. The node rejects the request unless the
 /// leader has their messages back.
 #[derive(Clone, Debug, PartialEq)]
@@ -425,6 +447,8 @@ pub enum Incoming {
     ReadDeliveries(ReadDeliveries, Responder<ReadDeliveries>),
     /// Counts the ready messages of a queue.
     CountReady(CountReady, Responder<CountReady>),
+    /// Counts a retry against the rates of a queue.
+    ReserveRetry(ReserveRetry, Responder<ReserveRetry>),
     /// Ends a stream that its client has opened again on another node.
     ReplaceStream(ReplaceStream, Responder<ReplaceStream>),
     /// Closes the connections of a client.
@@ -474,6 +498,10 @@ impl Incoming {
             }
             WireRequest::CountReady(HoldersRequest { call, channel, .. }) => {
                 Self::CountReady(CountReady { queue: ChannelId(channel) }, Responder::new(call))
+            }
+            WireRequest::ReserveRetry(HoldersRequest { call, channel, sequences }) => {
+                let sequence = sequences.first().copied().unwrap_or(0);
+                Self::ReserveRetry(ReserveRetry { queue: ChannelId(channel), sequence }, Responder::new(call))
             }
             WireRequest::ReplaceStream(StreamRequest { call, key, successor_node, is_for_leader }) => {
                 Self::ReplaceStream(ReplaceStream { key, successor_node, is_for_leader }, Responder::new(call))

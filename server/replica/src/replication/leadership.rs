@@ -14,11 +14,11 @@ use super::leader::{LEADER_RETRY_BACKOFF, LEADER_TIMEOUT, Leader, LeaderConnecti
 use super::outbox::Outbox;
 use super::stalls::run_without_stall;
 use super::unavailable::Unavailable;
-use crate::dispatch::SharedState;
+use crate::dispatch::{RetryTurn, SharedState};
 use crate::links::followers::CLAIM_TIMEOUT;
 use crate::links::message::{Claims, Notification};
 use crate::links::request::Transport as _;
-use crate::links::requests::{CountReady, Register};
+use crate::links::requests::{CountReady, Register, ReserveRetry};
 use crate::links::{FollowerRegistry, Link, Links};
 
 /// Tracks which node leads, and switches this node between leading and following.
@@ -321,6 +321,26 @@ impl Leadership {
         self.raft.read_barrier().await.ok()?;
 
         self.shared_state.queues().ready_count(queue).filter(|_| self.is_leader())
+    }
+
+    /// Counts the retry of a message that a consumer of this node holds against the rates of its queue, if they allow one
+    /// soon. Returns `None` if no leader responds. Needs level 9.
+    pub async fn retry_turn(&self, queue: ChannelId, sequence: u64) -> Option<RetryTurn> {
+        let Some(link) = self.link_to_leader() else { return self.own_retry_turn(queue, sequence) };
+
+        // A request to a leader that hangs would not fail.
+        tokio::select! {
+            biased;
+            () = self.lost_since(self.losses()) => None,
+            turn = link.call(ReserveRetry { queue, sequence }) => turn.ok(),
+        }
+    }
+
+    /// Like [`Self::retry_turn`], if this node is the leader.
+    pub(super) fn own_retry_turn(&self, queue: ChannelId, sequence: u64) -> Option<RetryTurn> {
+        let may_deliver = self.is_leader() && self.leader().may_deliver();
+
+        if may_deliver { self.shared_state.queues().retry_turn(queue, sequence) } else { None }
     }
 
     /// Keeps the outbox and deliveries connected to the current leader until the node stops.

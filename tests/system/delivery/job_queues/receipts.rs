@@ -117,6 +117,7 @@ async fn assert_receipts_settle(receiver: &Server, settler: &Server, via: Via) {
     let mut worker = Worker::connect(receiver, &queue).await;
     let redriven = worker.take_expected("a1").await;
     assert_eq!(redriven.receive_count(), 1);
+    assert_eq!(redriven.message.tags.keys().collect::<Vec<_>>(), ["tenant", RECEIPT_TAG]);
     assert!(via.act(settler, "ack", redriven.receipt()).await);
     assert_eq!(worker.client.queue_info(&queue).await.waiting, 0);
 }
@@ -137,6 +138,37 @@ async fn a_receipt_works_at_another_node() {
 
     Box::pin(assert_receipts_settle(a, b, Via::Query)).await;
     Box::pin(assert_receipts_settle(b, c, Via::Rest)).await;
+}
+
+#[tokio::test]
+async fn a_corrected_job_loses_the_record_of_its_nack() {
+    let server = Server::start().await;
+    set_rule([&server], "q", &json!({"lease": "1h", "maxReceiveCount": 1})).await;
+    send_jobs(&server, "q", &["a1"]).await;
+    let failure = json!({"receipt": lease_through_rest(&server, "q").await.receipt, "error": "no such mailbox"});
+    assert_eq!(Via::Rest.call(&server, "nack", &failure).await, Ok(json!({"held": true})));
+
+    Api::of(&server).ok("POST", "/channels/queues/q.dead/messages/1/correct", &json!({"body": "a2"})).await;
+
+    let corrected = Worker::connect(&server, "q").await.take_expected("a2").await;
+    assert_eq!(corrected.message.tags.keys().collect::<Vec<_>>(), ["tenant", RECEIPT_TAG]);
+}
+
+#[tokio::test]
+async fn a_lease_can_be_extended_after_its_rule_was_removed() {
+    let server = Server::start().await;
+    let api = Api::of(&server);
+    let lease_end = async || api.get("/channels/queues/q/messages/1").await["leaseUntil"].as_str().unwrap().to_owned();
+    let receipt = lease_first_message(&server).await;
+    let first_end = lease_end().await;
+    set_rule([&server], "q", &json!({"maxReceiveCount": 5})).await;
+
+    // The API shows the time with limited precision.
+    wait_until("an extension to move the end of the lease", WAIT_TIMEOUT, async || {
+        assert!(Via::Rest.act(&server, "extend", &receipt).await);
+        (lease_end().await.get(..19) > first_end.get(..19)).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -90,7 +90,7 @@ fn change(queue: &mut Channel, operation: JobOperation, context: &mut ApplyConte
                 return false;
             }
 
-            let lease = Lease { token, began: time, until: after(time, duration_ms) };
+            let lease = Lease { token, began: time, until: after(time, duration_ms), duration_ms };
             sequences.iter().for_each(|sequence| queue.jobs.set_lease(sequence, lease));
             context.effects.push(Effect::LeasesBegan { channel, sequences });
             true

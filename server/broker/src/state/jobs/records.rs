@@ -29,9 +29,9 @@ pub(crate) fn of_channel(channel: &Channel) -> Records {
     if jobs.queue_wait_end() > 0 {
         put_number(records.record(QUEUE_WAIT), jobs.queue_wait_end());
     }
-    for (sequence, Lease { token, began, until }) in jobs.leases(0, u64::MAX) {
+    for (sequence, Lease { token, began, until, duration_ms }) in jobs.leases(0, u64::MAX) {
         let out = records.item(LEASES);
-        put_numbers(out, [sequence, began, until]);
+        put_numbers(out, [sequence, began, until, duration_ms]);
         out.put_u64_le(token);
     }
 
@@ -62,7 +62,8 @@ fn read_of_message(tag: u8, record: &mut Bytes, channel: &mut Channel) -> Option
         channel.jobs.postpone_message(sequence, time);
     } else {
         let until = take_number(record).ok()?;
-        channel.jobs.set_lease(sequence, Lease { token: take_word(record).ok()?, began: time, until });
+        let duration_ms = take_number(record).ok()?;
+        channel.jobs.set_lease(sequence, Lease { token: take_word(record).ok()?, began: time, until, duration_ms });
     }
     Some(())
 }

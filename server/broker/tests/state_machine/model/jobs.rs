@@ -80,7 +80,7 @@ impl Model {
                 true
             }
             JobOperation::BeginLeases { ref sequences, token, duration_ms } => {
-                let lease = Lease { token, began: time, until: time + duration_ms * MILLISECOND };
+                let lease = Lease { token, began: time, until: time + duration_ms * MILLISECOND, duration_ms };
                 let has_begun = queue.is_some_and(|queue| queue.begin_leases(sequences, lease));
                 if has_begun {
                     self.changes.jobs.push(Effect::LeasesBegan { channel, sequences: sequences.clone() });

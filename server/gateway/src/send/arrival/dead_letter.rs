@@ -10,6 +10,7 @@ use kubemq_broker::{Cause, Death, Kind, MoveItem, PublishOptions};
 use kubemq_formats::names::default_dead_letter_queue;
 use kubemq_formats::{Enqueue, Message, Policy};
 use kubemq_policy::rules::Settings;
+use kubemq_proto::stored;
 
 use super::{Arrivals, PublishPlan};
 use crate::Delivery;
@@ -75,6 +76,25 @@ impl DeadLetter {
 
         let death = Some(Death { cause: Cause::Binding, attempts: self.attempts.unwrap_or(0) });
         PublishPlan { options: Some(PublishOptions { death, ..PublishOptions::default() }), ..PublishPlan::default() }
+    }
+
+    /// Removes the record of a worker's nack from a message that was published as a dead letter, once it has left that
+    /// state. A move keeps the stored tags, so this happens on every read.
+    #[cold]
+    pub(crate) fn remove_outdated_record(delivery: &mut Delivery) {
+        let is_current = delivery.death.is_some_and(|death| death.cause == Cause::Binding);
+
+        if !is_current && let Some(message) = stored::with_changed_tags(&delivery.message, Self::remove_worker_record) {
+            delivery.message = message;
+        }
+    }
+
+    /// Removes the record from the tags of a dead letter, unless a binding wrote it. A binding needs its record to find
+    /// the origin of a redriven message.
+    pub fn remove_worker_record(tags: &mut BTreeMap<String, String>) {
+        if !tags.contains_key(BINDING_TAG) {
+            tags.retain(|name, _| !Self::TAGS.contains(&name.as_str()));
+        }
     }
 
     fn write_tags(&self, tags: &mut BTreeMap<String, String>) {

@@ -8,7 +8,9 @@ use parking_lot::Mutex;
 use tokio::sync::futures::OwnedNotified;
 
 use crate::dispatch::in_flight_set::WITHHELD;
-use crate::dispatch::{Bounds, Core, DueRemovals, MessageSizes, Overflow, Poll, PollRequest, Removal, Reserved};
+use crate::dispatch::{
+    Bounds, Core, DueRemovals, MessageSizes, Overflow, Poll, PollRequest, Removal, Reserved, RetryTurn,
+};
 
 /// A handle for the operations on queues. A `gateway` is the id of the node that a consumer is connected to.
 pub struct Queues<'a>(pub(super) &'a Arc<Mutex<Core>>);
@@ -56,6 +58,13 @@ impl Queues<'_> {
     pub(crate) fn ready_count(&self, channel: ChannelId) -> Option<u64> {
         let core = self.0.lock();
         core.dispatch.is_delivering().then(|| core.ready_count(channel))
+    }
+
+    /// Counts the retry of a held message against the rates of its queue, if they allow one soon. Returns `None` if this
+    /// node does not deliver, or has no such queue.
+    pub(crate) fn retry_turn(&self, channel: ChannelId, sequence: u64) -> Option<RetryTurn> {
+        let mut core = self.0.lock();
+        if core.dispatch.is_delivering() { core.retry_turn(channel, sequence) } else { None }
     }
 
     /// Releases a message that is too large for its consumer. Only consumers that accept `bytes` get it from now on.

@@ -9,7 +9,7 @@ use kubemq_runtime::Random;
 use serde_json::{Value, json};
 
 use super::super::queue::MAX_SKIPPED_PER_TURN;
-use super::super::{LeaderPoll as _, key_pause_name};
+use super::super::{LeaderPoll as _, RetryTurn, key_pause_name};
 use super::{Fixture, MILLISECOND, NODE, is_woken, key, sequences};
 
 fn tenant(number: u32) -> QueueKey {
@@ -165,6 +165,45 @@ fn no_period_has_more_deliveries_than_the_rate_and_idle_time_saves_up_none() {
 
         assert!(times.windows(count + 1).all(|window| window[count] - window[0] >= 1000), "{count}");
         assert!(times.len() >= count * 29 / 10, "{} deliveries at {count}/s", times.len());
+    }
+}
+
+#[test]
+fn retries_share_a_rate_with_deliveries_and_a_backlog_does_not_starve_them() {
+    for rule in [
+        json!({"maxDeliveryRate": "2/s"}),
+        json!({"fairBy": "tags.t", "maxDeliveryRatePerKey": "2/s"}),
+        json!({"fairBy": "tags.t", "maxDeliveryRate": "1000/s", "maxDeliveryRatePerKey": "2/s"}),
+    ] {
+        let fixture = Fixture::with_rule(rule.clone());
+        fixture.publish(std::iter::repeat_n(fair(1), 20));
+        fixture.advance(1000);
+        assert_eq!(fixture.take(9), [1]);
+
+        let mut deliveries = vec![0];
+        let mut retries = Vec::new();
+        let mut retry_at = 0;
+        for time in 0..5000 {
+            deliveries.extend(fixture.take(9).into_iter().map(|_| time));
+
+            if time >= retry_at {
+                let turn = fixture.core.lock().retry_turn(fixture.queue, 1).unwrap();
+                let (RetryTurn::Granted(wait) | RetryTurn::TooEarly(wait)) = turn;
+                retry_at = time + wait.as_millis();
+
+                if matches!(turn, RetryTurn::Granted(_)) {
+                    retries.push(retry_at);
+                    // The retry fails, and backs off.
+                    retry_at += 700;
+                }
+            }
+            fixture.advance(1);
+        }
+        assert!(retries.len() >= 4 && deliveries.len() >= 4, "{rule}: {retries:?}, {deliveries:?}");
+
+        let mut calls = [deliveries, retries].concat();
+        calls.sort_unstable();
+        assert!(calls.windows(3).all(|window| window[2] - window[0] >= 1000), "{rule}: {calls:?}");
     }
 }
 

@@ -20,7 +20,7 @@ use super::interface::Proposer;
 use super::leader::{Leader as _, Local};
 use super::leadership::Leadership;
 use super::unavailable::Unavailable;
-use crate::dispatch::SharedState;
+use crate::dispatch::{RetryTurn, SharedState};
 use crate::links::message::{Hello, ServerMessage};
 use crate::links::requests::PeekedMessages;
 use crate::links::{FollowerRegistry, Links, Outgoing};
@@ -83,6 +83,12 @@ impl LeaderService {
         let leadership = self.0.leadership.clone();
 
         async move { leadership.own_ready_count(queue).await }
+    }
+
+    /// Counts a retry against the rates of a queue, if they allow one soon. Returns `None` if this node is not the leader.
+    #[must_use]
+    pub fn retry_turn(&self, queue: ChannelId, sequence: u64) -> Option<RetryTurn> {
+        self.0.leadership.own_retry_turn(queue, sequence)
     }
 
     /// Waits until a message arrives in a queue.

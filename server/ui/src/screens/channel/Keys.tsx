@@ -63,7 +63,8 @@ export function Keys({ channel }: { channel: ChannelDetails }) {
               {
                 title: "Key",
                 type: "name",
-                cell: ({ key }) => (key ? <bdi>{key}</bdi> : <span class="muted">{nameOf(key)}</span>),
+                cell: ({ key, keyless }) =>
+                  key ? <bdi>{key}</bdi> : <span class="muted">{keyless ? "no key assigned" : nameOf(key)}</span>,
               },
               { title: "Backlog", type: "number", cell: ({ backlog }) => <Figure value={backlog} /> },
               { title: "In flight", type: "number", cell: ({ inFlight }) => <Figure value={inFlight} /> },
