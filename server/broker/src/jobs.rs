@@ -1,9 +1,11 @@
 //! What a queue of jobs keeps beside its messages: how many each key has, what waits until when, and the leases.
 
-use std::collections::btree_map::Entry;
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::hash::BuildHasherDefault;
+use std::ops::{Range, RangeInclusive};
 
+use crate::hash::WordHasher;
 use crate::options::QueueKey;
 
 /// Memory used per key, wait and lease.
@@ -37,14 +39,19 @@ pub struct KeyState {
 #[derive(Clone, Debug, Default)]
 pub struct Jobs(Option<Box<Tables>>);
 
+/// Every send and every settlement looks up a key. With many keys, each level of a tree would miss the processor's cache.
+#[expect(clippy::disallowed_types, reason = "the hasher is fixed, and entries are sorted before they are listed")]
+type KeyCounts = std::collections::HashMap<QueueKey, u64, BuildHasherDefault<WordHasher>>;
+
 #[derive(Clone, Debug, Default)]
 struct Tables {
-    /// Short keys are not listed.
-    keys: BTreeMap<QueueKey, KeyState>,
+    /// The number of messages of each key. Short keys are not listed.
+    keys: KeyCounts,
+    /// The ends of the waits of those keys. An entry stays until its key has no messages.
+    key_waits: BTreeMap<QueueKey, u64>,
     /// By sequence. An entry stays until its message is settled.
     message_waits: BTreeMap<u64, u64>,
     queue_wait_end: u64,
-    latest_key_wait_end: u64,
     leases: BTreeMap<u64, Lease>,
     /// The same leases, as their ends and sequences.
     lease_ends: BTreeSet<(u64, u64)>,
@@ -58,15 +65,31 @@ impl Jobs {
         self.0.is_none()
     }
 
-    /// Returns the state of a key.
+    /// Returns the number of a key's messages, including delayed ones and those in flight.
     #[must_use]
-    pub fn key(&self, key: QueueKey) -> KeyState {
-        self.0.as_ref().and_then(|tables| tables.keys.get(&key)).copied().unwrap_or_default()
+    pub fn key_messages(&self, key: QueueKey) -> u64 {
+        self.0.as_ref().and_then(|tables| tables.keys.get(&key)).copied().unwrap_or(0)
     }
 
-    /// Returns the keys that have messages, from `first` on, except short ones.
-    pub fn keys_from(&self, first: QueueKey) -> impl Iterator<Item = (QueueKey, KeyState)> + '_ {
-        self.0.iter().flat_map(move |tables| tables.keys.range(first..)).map(|(key, state)| (*key, *state))
+    /// Returns the time before which a key delivers nothing, or 0.
+    #[must_use]
+    pub fn key_wait_end(&self, key: QueueKey) -> u64 {
+        self.0.as_ref().and_then(|tables| tables.key_waits.get(&key)).copied().unwrap_or(0)
+    }
+
+    /// Returns the ends of the waits of these keys. Some may be in the past.
+    pub fn key_wait_ends(&self, keys: RangeInclusive<QueueKey>) -> impl Iterator<Item = u64> + '_ {
+        self.0.iter().flat_map(move |tables| tables.key_waits.range(keys.clone())).map(|(_, end)| *end)
+    }
+
+    /// Returns the keys that have messages in ascending order, except short ones.
+    #[must_use]
+    pub fn sorted_keys(&self) -> Vec<(QueueKey, KeyState)> {
+        let describe = |(&key, &messages)| (key, KeyState { messages, wait_end: self.key_wait_end(key) });
+        let mut keys: Vec<_> = self.0.iter().flat_map(|tables| &tables.keys).map(describe).collect();
+
+        keys.sort_unstable_by_key(|(key, _)| *key);
+        keys
     }
 
     /// Returns the time before which the queue delivers nothing, or 0.
@@ -74,12 +97,6 @@ impl Jobs {
     #[inline]
     pub fn queue_wait_end(&self) -> u64 {
         self.0.as_ref().map_or(0, |tables| tables.queue_wait_end)
-    }
-
-    /// Returns a time after which no key waits. It is only an upper bound, which may differ between nodes.
-    #[must_use]
-    pub fn latest_key_wait_end(&self) -> u64 {
-        self.0.as_ref().map_or(0, |tables| tables.latest_key_wait_end)
     }
 
     /// Returns the time until which one message was postponed by itself, or 0.
@@ -119,17 +136,22 @@ impl Jobs {
     }
 
     pub(crate) fn add_message(&mut self, key: QueueKey) {
-        self.tables().keys.entry(key).or_default().messages += 1;
+        *self.tables().keys.entry(key).or_default() += 1;
     }
 
     /// A key is forgotten with its last message, and so is its wait.
     pub(crate) fn remove_message(&mut self, key: QueueKey) {
         let Some(tables) = &mut self.0 else { return };
         if let Entry::Occupied(mut entry) = tables.keys.entry(key) {
-            entry.get_mut().messages -= 1;
-            if entry.get().messages == 0 {
+            *entry.get_mut() -= 1;
+            if *entry.get() == 0 {
                 entry.remove();
+                tables.key_waits.remove(&key);
             }
+        }
+
+        if tables.keys.len() < tables.keys.capacity() / 4 {
+            tables.keys.shrink_to(2 * tables.keys.len());
         }
         self.free_if_empty();
     }
@@ -137,8 +159,10 @@ impl Jobs {
     /// Restores a key from a snapshot. Returns `None` if it is there already.
     pub(crate) fn restore_key(&mut self, key: QueueKey, state: KeyState) -> Option<()> {
         let tables = self.tables();
-        tables.latest_key_wait_end = state.wait_end.max(tables.latest_key_wait_end);
-        tables.keys.insert(key, state).is_none().then_some(())
+        if state.wait_end > 0 {
+            tables.key_waits.insert(key, state.wait_end);
+        }
+        tables.keys.insert(key, state.messages).is_none().then_some(())
     }
 
     /// Makes a message, which must be unsettled, wait at least until `time`.
@@ -150,9 +174,9 @@ impl Jobs {
     /// Makes a key wait at least until `time`, if it has messages.
     pub(crate) fn postpone_key(&mut self, key: QueueKey, time: u64) {
         let Some(tables) = &mut self.0 else { return };
-        if let Some(state) = tables.keys.get_mut(&key) {
-            state.wait_end = time.max(state.wait_end);
-            tables.latest_key_wait_end = time.max(tables.latest_key_wait_end);
+        if time > 0 && tables.keys.contains_key(&key) {
+            let end = tables.key_waits.entry(key).or_default();
+            *end = time.max(*end);
         }
     }
 
@@ -166,8 +190,7 @@ impl Jobs {
     pub(crate) fn end_all_waits(&mut self) {
         let tables = self.tables();
         tables.queue_wait_end = 0;
-        tables.latest_key_wait_end = 0;
-        tables.keys.values_mut().for_each(|state| state.wait_end = 0);
+        tables.key_waits.clear();
         tables.message_waits.clear();
 
         self.free_if_empty();
@@ -176,9 +199,7 @@ impl Jobs {
     /// Ends the wait of a key, and those of the messages for which `has_key` returns true.
     pub(crate) fn end_waits_of(&mut self, key: QueueKey, has_key: impl Fn(u64) -> bool) {
         let tables = self.tables();
-        if let Some(state) = tables.keys.get_mut(&key) {
-            state.wait_end = 0;
-        }
+        tables.key_waits.remove(&key);
         tables.message_waits.retain(|sequence, _| !has_key(*sequence));
 
         self.free_if_empty();
@@ -217,7 +238,7 @@ impl Jobs {
         let Some(tables) = &self.0 else { return 0 };
 
         tables.keys.len() as u64 * KEY_BYTES
-            + tables.message_waits.len() as u64 * WAIT_BYTES
+            + (tables.key_waits.len() + tables.message_waits.len()) as u64 * WAIT_BYTES
             + tables.leases.len() as u64 * LEASE_BYTES
     }
 

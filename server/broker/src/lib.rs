@@ -18,7 +18,7 @@
 //! | `objects`, `quota` | The objects of offloaded packs; the limits of a quota |
 //! | `codec` | The encoding of numbers and strings |
 //! | `name`, `reference`, `settled`, `failed_deliveries`, `start_history`, `channel_documents`, [`wildcard`] | Names and their patterns, locations in the log, marks on sequences, and the documents of a channel |
-//! | [`limits`], `levels` | Constants |
+//! | [`limits`], `levels`, `hash` | Constants, and the hasher of the tables |
 
 mod catalog;
 mod channel;
@@ -32,6 +32,7 @@ mod effect;
 mod failed_deliveries;
 mod first_sequences;
 mod groups;
+mod hash;
 mod jobs;
 mod keys;
 mod levels;

@@ -108,7 +108,7 @@ impl Wait {
         let Some(queue) = state.channel_by_id(self.queue) else { return false };
         let end = match self.covered {
             Covered::Message(sequence) => queue.jobs().message_wait_end(sequence),
-            Covered::Key(key) => queue.jobs().key(key).wait_end,
+            Covered::Key(key) => queue.jobs().key_wait_end(key),
             Covered::Queue => queue.jobs().queue_wait_end(),
         };
 

@@ -1,10 +1,11 @@
 //! A map that is split into shards, which are shared with snapshots and copied on write.
 
-use std::hash::{BuildHasherDefault, Hash, Hasher};
+use std::hash::{BuildHasherDefault, Hash};
 use std::sync::Arc;
 
 use bytes::BytesMut;
 
+use crate::hash::WordHasher;
 use crate::name::ChannelId;
 use crate::options::KeyHash;
 use crate::reference::Reference;
@@ -40,22 +41,6 @@ impl Sharded for ChannelKey {
 impl Sharded for Reference {
     fn spread(&self) -> u64 {
         self.word().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48
-    }
-}
-
-/// Mixes the words of a key. They are hashes already, or numbers that the log assigns.
-#[derive(Default)]
-struct WordHasher(u64);
-
-impl Hasher for WordHasher {
-    fn write(&mut self, bytes: &[u8]) {
-        let (words, rest) = bytes.as_chunks::<8>();
-        let words = words.iter().map(|word| u64::from_le_bytes(*word)).chain(rest.iter().map(|byte| u64::from(*byte)));
-        self.0 = words.fold(self.0, |sum, word| (sum.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    }
-
-    fn finish(&self) -> u64 {
-        self.0 ^ (self.0 >> 32)
     }
 }
 

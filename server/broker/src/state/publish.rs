@@ -91,7 +91,7 @@ impl<'a> Incoming<'a> {
 
         let Some((key, max)) = options.order.full_key().zip(options.max_messages_per_key) else { return Ok(None) };
         let replaces_own = replaced.is_some_and(|timer| state.keys.delayed.order(&timer).key() == Some(key));
-        let of_key = channel.map_or(0, |channel| channel.jobs.key(key).messages).saturating_sub(replaces_own.into());
+        let of_key = channel.map_or(0, |channel| channel.jobs.key_messages(key)).saturating_sub(replaces_own.into());
         if of_key >= max { Err(OperationError::KeyFull) } else { Ok(None) }
     }
 

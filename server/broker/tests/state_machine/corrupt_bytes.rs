@@ -254,7 +254,7 @@ fn rich_state() -> State {
     apply(&mut state, &jobs(q, first).iter().map(Operation::to_bytes).collect::<Vec<_>>());
     let jobs = state.channel_by_id(q).unwrap().jobs();
     assert_eq!((jobs.lease_count(), jobs.message_waits().count()), (3, 5));
-    assert!(jobs.queue_wait_end() > 0 && jobs.keys_from(QueueKey::default()).any(|(_, key)| key.wait_end > 0));
+    assert!(jobs.queue_wait_end() > 0 && jobs.sorted_keys().iter().any(|(_, key)| key.wait_end > 0));
     state
 }
 

@@ -131,7 +131,7 @@ fn a_leased_step_touches_only_the_messages_with_its_token() {
 #[test]
 fn a_key_keeps_its_wait_while_its_only_message_is_released_or_returned() {
     let (mut broker, queue) = broker_with(FAIR);
-    let wait_end = |broker: &Broker| broker.state.channel_by_id(queue).unwrap().jobs().key(KEY).wait_end;
+    let wait_end = |broker: &Broker| broker.state.channel_by_id(queue).unwrap().jobs().key_wait_end(KEY);
     broker.apply(publish_with(1, PublishOptions { order: FAIR, ..PublishOptions::default() }));
     broker.apply(postpone(WaitScope::Key, HOUR_MS).on(queue));
     let end = wait_end(&broker);

@@ -68,9 +68,7 @@ pub struct KeyStatuses {
 
 /// Returns the cluster time until which a key waits. A short key stands for several.
 pub(super) fn key_wait_end(queue: &Channel, key: QueueKey) -> u64 {
-    let covered = queue.jobs().keys_from(key).take_while(|(other, _)| key.covered().contains(other));
-
-    covered.map(|(_, state)| state.wait_end).max().unwrap_or(0)
+    queue.jobs().key_wait_ends(key.covered()).max().unwrap_or(0)
 }
 
 /// Returns whether any key of a queue may be limited, paused or waiting at `now`.
@@ -80,7 +78,7 @@ pub(super) fn has_key_restrictions(view: &View<'_>, queue: &Channel, now: u64) -
     limits.max_in_flight_per_key.is_some()
         || limits.rate_per_key.is_some()
         || !view.paused_keys(queue.id()).is_empty()
-        || queue.jobs().latest_key_wait_end() > now
+        || queue.jobs().key_wait_ends(QueueKey::default()..=QueueKey::new(u32::MAX, u64::MAX)).any(|end| end > now)
 }
 
 impl Inspector {

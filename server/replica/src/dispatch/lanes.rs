@@ -30,8 +30,12 @@ struct Waiting {
     needs_empty_lane: bool,
 }
 
+/// The index of a lane. With many keys, a lookup by key misses the processor's cache, so a message needs only one.
+type LaneId = usize;
+
 #[derive(Default)]
 struct Lane {
+    key: QueueKey,
     /// Some of these may have been settled or claimed since. That shows when they are next.
     waiting: BinaryHeap<Waiting>,
     occupied: u64,
@@ -51,7 +55,7 @@ enum Listing {
 
 /// A message that occupies a slot.
 struct Occupant {
-    lane: QueueKey,
+    lane: LaneId,
     /// Whether it was taken out of `waiting`, and so must be put back when it leaves the slot.
     was_taken: bool,
 }
@@ -66,10 +70,13 @@ pub(super) enum KeyHold {
 #[derive(Default)]
 pub(super) struct Lanes {
     mode: LaneMode,
-    lanes: FixedHashMap<QueueKey, Lane>,
+    lanes: Vec<Lane>,
+    ids: FixedHashMap<QueueKey, LaneId>,
+    /// The lanes that no key uses.
+    unused: Vec<LaneId>,
     /// By turn if the queue is fair, and otherwise by the sequence of the next message.
-    line: BTreeMap<u64, QueueKey>,
-    timed: BTreeSet<(u64, QueueKey)>,
+    line: BTreeMap<u64, LaneId>,
+    timed: BTreeSet<(u64, LaneId)>,
     occupants: FixedHashMap<u64, Occupant>,
     last_turn: u64,
     /// The messages below this sequence have joined their lanes.
@@ -114,19 +121,34 @@ impl Lanes {
     /// that still holds is found again in the lane's next turn.
     fn review_wait(&mut self, order: DeliveryOrder, channel: &Channel) {
         let Some(key) = self.lane_of(order).filter(|_| !self.timed.is_empty()) else { return };
-        let Some(lane) = self.lanes.get_mut(&key) else { return };
+        let Some(&id) = self.ids.get(&key) else { return };
+        let lane = &mut self.lanes[id];
 
         if let Listing::Timed(time) = lane.listing
             && lane.waiting.peek().is_none_or(|next| !channel.is_unsettled(next.sequence.0))
         {
             lane.listing = Listing::None;
-            self.timed.remove(&(time, key));
+            self.timed.remove(&(time, id));
         }
+    }
+
+    /// Returns the lane of a key, and creates it if needed.
+    fn open(&mut self, key: QueueKey) -> LaneId {
+        *self.ids.entry(key).or_insert_with(|| {
+            let id = self.unused.pop().unwrap_or(self.lanes.len());
+            if id == self.lanes.len() {
+                self.lanes.push(Lane::default());
+            }
+
+            self.lanes[id].key = key;
+            id
+        })
     }
 
     fn push(&mut self, sequence: u64, order: DeliveryOrder, channel: &Channel) {
         let Some(key) = self.lane_of(order) else { return };
-        let waiting = &mut self.lanes.entry(key).or_default().waiting;
+        let id = self.open(key);
+        let waiting = &mut self.lanes[id].waiting;
 
         // Expiry and overflow remove waiting messages. Forget those, or a lane that is stuck would grow without bound.
         if waiting.len() == waiting.capacity() {
@@ -136,7 +158,7 @@ impl Lanes {
 
         let needs_empty_lane = matches!(order, DeliveryOrder::Key(_));
         waiting.push(Waiting { priority: order.priority(), sequence: Reverse(sequence), needs_empty_lane });
-        self.update_listing(key);
+        self.update_listing(id);
     }
 
     /// Takes one step with the first lane in line. Returns its next message if that may be delivered, which then occupies
@@ -147,8 +169,8 @@ impl Lanes {
         hold: impl Fn(QueueKey, QueueKey) -> Option<KeyHold>,
     ) -> Option<u64> {
         let first = self.line.first_entry()?;
-        let key = *first.get();
-        let lane = self.lanes.get_mut(&key)?;
+        let id = *first.get();
+        let lane = &mut self.lanes[id];
         let sequence = lane.waiting.peek()?.sequence.0;
 
         let occupant = self.occupants.get_mut(&sequence);
@@ -158,17 +180,17 @@ impl Lanes {
                 occupant.was_taken = true;
             }
             lane.waiting.pop();
-            self.update_listing(key);
+            self.update_listing(id);
             return None;
         };
 
         first.remove();
         lane.listing = Listing::None;
-        match hold(own_key, key) {
+        match hold(own_key, lane.key) {
             Some(KeyHold::Paused) => None,
             Some(KeyHold::Until(time)) => {
                 lane.listing = Listing::Timed(time);
-                self.timed.insert((time, key));
+                self.timed.insert((time, id));
                 None
             }
             None => {
@@ -179,8 +201,8 @@ impl Lanes {
 
                 lane.waiting.pop();
                 lane.occupied += 1;
-                self.occupants.insert(sequence, Occupant { lane: key, was_taken: true });
-                self.update_listing(key);
+                self.occupants.insert(sequence, Occupant { lane: id, was_taken: true });
+                self.update_listing(id);
                 Some(sequence)
             }
         }
@@ -190,19 +212,18 @@ impl Lanes {
     pub(super) fn occupy(&mut self, sequence: u64, order: DeliveryOrder) {
         let Some(key) = self.lane_of(order).filter(|_| !self.occupants.contains_key(&sequence)) else { return };
 
-        self.occupants.insert(sequence, Occupant { lane: key, was_taken: false });
-        self.lanes.entry(key).or_default().occupied += 1;
-        self.update_listing(key);
+        let id = self.open(key);
+        self.occupants.insert(sequence, Occupant { lane: id, was_taken: false });
+        self.lanes[id].occupied += 1;
+        self.update_listing(id);
     }
 
     /// Frees the slot of a message that does not return to its lane now. Returns whether it had one.
     pub(super) fn vacate(&mut self, sequence: u64) -> bool {
-        let Some(Occupant { lane: key, .. }) = self.occupants.remove(&sequence) else { return false };
+        let Some(Occupant { lane: id, .. }) = self.occupants.remove(&sequence) else { return false };
 
-        if let Some(lane) = self.lanes.get_mut(&key) {
-            lane.occupied -= 1;
-        }
-        self.update_listing(key);
+        self.lanes[id].occupied -= 1;
+        self.update_listing(id);
         true
     }
 
@@ -228,19 +249,17 @@ impl Lanes {
     /// Puts up to `max` lanes in line whose waits have ended at `now`.
     pub(super) fn end_waits(&mut self, now: u64, max: usize) {
         for _ in 0..max {
-            let Some(&(time, key)) = self.timed.first().filter(|(time, _)| *time <= now) else { return };
-            self.timed.remove(&(time, key));
+            let Some(&(time, id)) = self.timed.first().filter(|(time, _)| *time <= now) else { return };
+            self.timed.remove(&(time, id));
 
-            if let Some(lane) = self.lanes.get_mut(&key) {
-                lane.listing = Listing::None;
-            }
-            self.update_listing(key);
+            self.lanes[id].listing = Listing::None;
+            self.update_listing(id);
         }
     }
 
     /// Puts a lane in line if it has a message and a slot for it, and otherwise takes it out. Removes a lane that is unused.
-    fn update_listing(&mut self, key: QueueKey) {
-        let Some(lane) = self.lanes.get_mut(&key) else { return };
+    fn update_listing(&mut self, id: LaneId) {
+        let lane = &mut self.lanes[id];
         let listed = match lane.listing {
             Listing::Timed(_) => return,
             Listing::InLine(position) => Some(position),
@@ -263,12 +282,13 @@ impl Lanes {
             if let Some(listed) = listed {
                 self.line.remove(&listed);
             }
-            self.line.extend(position.map(|position| (position, key)));
+            self.line.extend(position.map(|position| (position, id)));
             lane.listing = position.map_or(Listing::None, Listing::InLine);
         }
 
         if lane.waiting.is_empty() && lane.occupied == 0 {
-            self.lanes.remove(&key);
+            self.ids.remove(&std::mem::take(lane).key);
+            self.unused.push(id);
         }
     }
 }

@@ -48,11 +48,7 @@ impl Conditions<'_> {
             return Some(KeyHold::Paused);
         }
 
-        // With many keys, looking one up misses the processor's cache.
-        let may_wait = channel.jobs().latest_key_wait_end() > self.rates.now;
-        let wait_end = if may_wait { channel.jobs().key(key).wait_end } else { 0 };
-
-        let time = wait_end.max(self.rates.key_ready_at(pace, lane));
+        let time = channel.jobs().key_wait_end(key).max(self.rates.key_ready_at(pace, lane));
         (time > self.rates.now).then_some(KeyHold::Until(time))
     }
 }

@@ -51,7 +51,7 @@ impl Core {
                 continue;
             }
 
-            let ready_at = channel.not_before(sequence).max(channel.jobs().key(own_key).wait_end);
+            let ready_at = channel.not_before(sequence).max(channel.jobs().key_wait_end(own_key));
             if !dispatch.is_deliverable(sequence) || ready_at > now || conditions.is_paused(own_key) {
                 // Later messages of this key must not overtake this one.
                 last_held.remove(&key);

@@ -66,7 +66,7 @@ pub(super) fn restrict_to_leases(
 pub(super) fn key_waits(queue: &Channel, items: &[MoveItem]) -> Vec<(QueueKey, u64)> {
     let keys = items.iter().filter_map(|item| queue.order(item.sequence).full_key());
 
-    keys.map(|key| (key, queue.jobs.key(key).wait_end)).filter(|(_, end)| *end > 0).collect()
+    keys.map(|key| (key, queue.jobs.key_wait_end(key))).filter(|(_, end)| *end > 0).collect()
 }
 
 /// Returns whether a lease was changed.

@@ -6,7 +6,6 @@ use crate::channel::Channel;
 use crate::codec::{put_number, take_number, take_word};
 use crate::jobs::{KeyState, Lease};
 use crate::operation::{put_key, take_key};
-use crate::options::QueueKey;
 use crate::state::records::{Records, put_numbers};
 
 pub(crate) const QUEUE_KEYS: u8 = 64;
@@ -18,7 +17,7 @@ pub(crate) fn of_channel(channel: &Channel) -> Records {
     let jobs = &channel.jobs;
     let mut records = Records::default();
 
-    for (key, KeyState { messages, wait_end }) in jobs.keys_from(QueueKey::default()) {
+    for (key, KeyState { messages, wait_end }) in jobs.sorted_keys() {
         let out = records.item(QUEUE_KEYS);
         put_key(out, key);
         put_numbers(out, [messages, wait_end]);

@@ -177,8 +177,9 @@ fn check_jobs(channel: &kubemq_broker::Channel, expected: &model::Channel, model
     let wait_end = |key| expected.waits.of_keys.get(&key).copied().unwrap_or(0);
     let counts = model.messages_by_key(expected.id).into_iter();
     let keys: Vec<_> = counts.map(|(key, messages)| (key, KeyState { messages, wait_end: wait_end(key) })).collect();
-    assert_eq!(jobs.keys_from(QueueKey::default()).collect::<Vec<_>>(), keys, "keys");
-    assert!(keys.iter().all(|(key, state)| jobs.key(*key) == *state));
+    assert_eq!(jobs.sorted_keys(), keys, "keys");
+    assert!(keys.iter().all(|(key, state)| jobs.key_messages(*key) == state.messages));
+    assert!(keys.iter().all(|(key, state)| jobs.key_wait_end(*key) == state.wait_end));
 
     let postponed = expected.messages.iter().filter(|message| message.wait_end > 0);
     let waits: Vec<_> = postponed.map(|message| (message.sequence, message.wait_end)).collect();
