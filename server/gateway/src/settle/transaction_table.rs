@@ -27,8 +27,9 @@ pub(crate) struct Transaction {
     pub(super) access: Access,
     pub address: Option<IpAddr>,
     pub(crate) delivered_at: Instant,
-    /// `None` once all messages are settled, or the transaction is closed or has timed out.
-    pub held: Option<Held>,
+    /// `None` once all messages are settled, or the transaction is closed or has timed out. It is boxed, because a stream
+    /// remembers thousands of closed transactions.
+    pub held: Option<Box<Held>>,
     /// Shared with its stream's other transactions of the same queue. `None` if it never had messages.
     pub(crate) settlement_time: Option<Arc<SettlementTime>>,
     /// Its queue, once it has timed out. The loss of the right to read the queue has the same effect.
@@ -37,7 +38,7 @@ pub(crate) struct Transaction {
 
 impl Transaction {
     pub(crate) fn is_closed(&self) -> bool {
-        self.held.as_ref().is_none_or(Held::is_settled)
+        self.held.as_deref().is_none_or(Held::is_settled)
     }
 }
 

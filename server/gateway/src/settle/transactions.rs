@@ -83,7 +83,7 @@ impl StreamTransactions {
             access: self.access.clone(),
             address: self.address,
             delivered_at,
-            held,
+            held: held.map(Box::new),
             settlement_time,
             timed_out_in: None,
         };
@@ -155,13 +155,13 @@ impl StreamTransactions {
 
     /// Closes all transactions and returns their unsettled messages.
     pub fn take_all(&mut self) -> Vec<Held> {
-        self.known.values().filter_map(|transaction| transaction.lock().held.take()).collect()
+        self.known.values().filter_map(|transaction| transaction.lock().held.take()).map(|held| *held).collect()
     }
 
     /// Lets the leases of all transactions run on without this stream: see [`Held::keep_leases`].
     pub fn keep_leases(&mut self) {
         for transaction in self.known.values() {
-            transaction.lock().held.iter_mut().for_each(Held::keep_leases);
+            transaction.lock().held.iter_mut().for_each(|held| held.keep_leases());
         }
     }
 
@@ -280,12 +280,12 @@ impl NamedTransaction {
             return None;
         }
 
-        let (sequences, submitted) = settle(transaction.held.as_mut().filter(|held| !held.is_settled()))?;
+        let (sequences, submitted) = settle(transaction.held.as_deref_mut().filter(|held| !held.is_settled()))?;
         if let Some(time) = &transaction.settlement_time {
             time.record(session.runtime().clock.now().since(transaction.delivered_at));
         }
 
-        let channel = transaction.held.as_ref().and_then(Held::channel_id);
+        let channel = transaction.held.as_deref().and_then(Held::channel_id);
         drop(transaction);
         Some(Settling { submitted, found: self, channel, sequences })
     }
