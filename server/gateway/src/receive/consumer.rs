@@ -152,6 +152,15 @@ impl Consumer {
         Self { is_streaming: true, ..self }
     }
 
+    /// Returns whether a take should start only when its response can be sent. In a fair queue it then gets the key whose
+    /// turn it is by that time. A lease is begun early instead, so that it shares the commit that the response waits for.
+    #[must_use]
+    pub fn prefers_late_take(&self) -> bool {
+        let settings = self.reader().rules.resolve(Kind::Queue, &self.channel);
+
+        settings.is_some_and(|settings| settings.fair_by.is_some() && settings.lease.is_none())
+    }
+
     /// Returns the session that the consumer belongs to.
     #[must_use]
     #[inline]

@@ -5,6 +5,7 @@ use kubemq_gateway::Caller;
 use kubemq_gateway::stream::Stop;
 use kubemq_node::Node;
 use kubemq_node::testing::{options, start_on, start_with, until};
+use kubemq_policy::rules::Rule;
 use kubemq_proto::kubemq::{QueueMessage, QueueMessagePolicy, QueueMessagesBatchRequest};
 use kubemq_replica::LEADER_RETRY_BACKOFF;
 use kubemq_runtime::Runtime;
@@ -90,6 +91,54 @@ async fn reading_stops_at_the_limit_of_pending_settlements() {
     let (served, read) = tokio::join!(served, settle);
     assert_eq!((served, read), (Ok(Ended::Finished), MAX_PENDING_SETTLEMENTS));
     assert_eq!(get(&node, "q", 1).await, [0; 0], "all acks were applied");
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_get_of_a_fair_queue_takes_its_turn_only_after_earlier_acks() {
+    let runtime = Runtime::real();
+    let is_slow = Arc::new(AtomicBool::new(false));
+    let node = start_on(options(), slow_disk(&runtime, &is_slow)).await;
+    fill(&node, "q", &[1, 2]).await;
+    let spec = serde_json::from_str(r#"{"fairBy": "tags.tenant"}"#).unwrap();
+    node.gateway().state().rules().set_file_rules(vec![Rule::new("queues", "q", spec).unwrap()]);
+
+    let (requests, receiver) = mpsc::channel(4);
+    let (responses, mut received) = mpsc::channel(1);
+    let request = |kind: Type, transaction: &str| {
+        Ok::<_, Infallible>(QueuesDownstreamRequest {
+            client_id: "c".to_owned(),
+            request_type_data: kind.into(),
+            channel: "q".to_owned(),
+            max_items: 1,
+            wait_timeout: 60_000,
+            ref_transaction_id: transaction.to_owned(),
+            ..QueuesDownstreamRequest::default()
+        })
+    };
+
+    let consume = async {
+        requests.send(request(Type::Get, "")).await.unwrap();
+        let first = decode(received.recv().await.unwrap());
+
+        is_slow.store(true, Ordering::Relaxed);
+        requests.send(request(Type::AckAll, &first.transaction_id)).await.unwrap();
+        requests.send(request(Type::Get, "")).await.unwrap();
+        let are_both_in_flight = || node.gateway().state().view(|view| view.in_flight().0) == 2;
+        let second = tokio::select! {
+            biased;
+            () = until(&node, are_both_in_flight) => panic!("the Get took its turn before the ack was applied"),
+            response = received.recv() => decode(response.unwrap()),
+        };
+
+        assert_eq!(second.messages[0].body.len(), 2);
+        is_slow.store(false, Ordering::Relaxed);
+        drop(requests);
+    };
+
+    let session = node.session();
+    let served = serve(&session, ClientProfile::default(), ReceiverStream::new(receiver), responses, Arc::default());
+    assert_eq!(tokio::join!(served, consume).0, Ok(Ended::Finished));
     node.stop().await;
 }
 
