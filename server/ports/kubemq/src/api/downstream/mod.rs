@@ -3,7 +3,7 @@
 //! Settlements take effect in arrival order. A Get starts once all earlier releases and moves are applied, so that it
 //! can find those messages. Its response is sent once all earlier settlements are applied: a successful settlement has
 //! no response of its own, so this is how the client learns of it. A waiting Get does not block other requests.
-//! On a fair queue a Get also starts that late: see [`Consumer::prefers_late_take`].
+//! On a fair queue, a Get of one message also starts that late: see [`Consumer::prefers_late_take`].
 //!
 //! If a message may exceed the client's size limit, it is auto-acked only after the client has accepted it: see
 //! `DeferredAck`.
@@ -510,7 +510,8 @@ impl Downstream {
 
         if is_late {
             self.end_late(get);
-        } else if self.settled < after && get.consumer.prefers_late_take() {
+        } else if self.settled < after && fetch.max == 1 && get.consumer.prefers_late_take() {
+            // A batch is read during the commit instead, because that takes long.
             self.blocked.push_back((after, get));
         } else if self.settled < self.last_requeue {
             // Wait for earlier requeues, so that this Get can receive the messages that they return.
