@@ -20,6 +20,9 @@ use super::Inspector;
 /// How long the other nodes may take to respond.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Stands for the messages without a key, among the keys whose statuses are requested. No text is known to have this hash.
+pub const KEYLESS: QueueKey = QueueKey::new(0, 1);
+
 /// What keeps messages from being delivered. Times are in cluster time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Restriction {
@@ -65,9 +68,7 @@ pub struct KeyStatuses {
 
 /// Returns the cluster time until which a key waits. A short key stands for several.
 pub(super) fn key_wait_end(queue: &Channel, key: QueueKey) -> u64 {
-    let covered = queue.jobs().keys_from(key).take_while(|(other, _)| key.covered().contains(other));
-
-    covered.map(|(_, state)| state.wait_end).max().unwrap_or(0)
+    queue.jobs().key_wait_ends(key.covered()).max().unwrap_or(0)
 }
 
 /// Returns whether any key of a queue may be limited, paused or waiting at `now`.
@@ -77,7 +78,7 @@ pub(super) fn has_key_restrictions(view: &View<'_>, queue: &Channel, now: u64) -
     limits.max_in_flight_per_key.is_some()
         || limits.rate_per_key.is_some()
         || !view.paused_keys(queue.id()).is_empty()
-        || queue.jobs().latest_key_wait_end() > now
+        || queue.jobs().key_wait_ends(QueueKey::default()..=QueueKey::new(u32::MAX, u64::MAX)).any(|end| end > now)
 }
 
 impl Inspector {
@@ -93,15 +94,19 @@ impl Inspector {
             self.shared_state.view(|view| {
                 let Some(channel) = view.state().channel_by_id(queue) else { return KeyStatuses::default() };
                 let conditions = Conditions::of(view, channel, deliveries.queue, now);
+                let without_key = conditions.of_key(false, None, Deliveries::default());
 
                 let of_key = |(key, deliveries): (&QueueKey, Deliveries)| {
                     let wait_end = Some(key_wait_end(channel, *key)).filter(|end| *end > now);
-                    let restriction = conditions.of_key(view.is_key_paused(queue, *key), wait_end, deliveries);
+                    let restriction = match *key {
+                        KEYLESS => without_key,
+                        key => conditions.of_key(view.is_key_paused(queue, key), wait_end, deliveries),
+                    };
                     (*key, KeyStatus { in_flight: deliveries.in_flight, wait_end, restriction })
                 };
                 let by_key = request.keys.iter().zip(deliveries.keys).map(of_key).collect();
 
-                KeyStatuses { by_key, without_key: conditions.of_key(false, None, Deliveries::default()), missing }
+                KeyStatuses { by_key, without_key, missing }
             })
         }
         .boxed()
@@ -138,8 +143,9 @@ impl Inspector {
             for part in in_flight.chunks(MAX_SKIPPED_PER_TURN).filter(|_| !keys.is_empty()) {
                 self.shared_state.read(|state| {
                     let Some(channel) = state.channel_by_id(*queue) else { return };
-                    for key in part.iter().filter_map(|sequence| channel.order(*sequence).key()) {
-                        counts.entry(channel.keyed().comparable(key)).and_modify(|count| *count += 1);
+                    for key in part.iter().map(|sequence| channel.order(*sequence).key()) {
+                        let key = key.map_or(KEYLESS, |key| channel.keyed().comparable(key));
+                        counts.entry(key).and_modify(|count| *count += 1);
                     }
                 });
                 tokio::task::yield_now().await;
