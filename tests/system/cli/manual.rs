@@ -138,7 +138,8 @@ pub(super) fn pages() -> Vec<String> {
     let root = repository();
     let manual = std::fs::read_dir(root.join("deploy/manual")).unwrap().map(|entry| entry.unwrap().path());
     let manual = manual.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
-    let pages = manual.chain([root.join("README.md")]);
+    let others = ["README.md", "connectors/BEHAVIOR.md", "connectors/TRANSFORMS.md"];
+    let pages = manual.chain(others.map(|path| root.join(path)));
     pages.map(|page| std::fs::read_to_string(page).unwrap()).collect()
 }
 

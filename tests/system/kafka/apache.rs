@@ -14,7 +14,7 @@ use super::raw::*;
 use super::{address, scenarios, with_kafka};
 use crate::servers::kafka::Kafka;
 
-const MIGRATION: &str = include_str!("../../../deploy/manual/bindings-kafka.md");
+const MIGRATION: &str = include_str!("../../../deploy/manual/migrate-kafka.md");
 
 #[tokio::test]
 #[ignore = "needs a real server: tests/services"]
