@@ -8,7 +8,7 @@ use kubemq_tests::wait::{WAIT_TIMEOUT, sleep};
 use kubemq_tests::wait_until;
 use kubemq_tests::walkthrough::{Reader, Step};
 
-const PAGE: &str = include_str!("../../../deploy/manual/security.md");
+const PAGE: &str = include_str!("../../../deploy/examples/secure-cluster.md");
 
 /// Replaces the page's five minutes, so that the worker outlasts its first token.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(10);

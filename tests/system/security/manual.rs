@@ -4,7 +4,7 @@ use kubemq_tests::manual::{between, examples};
 use kubemq_tests::sdk::skips_without;
 use kubemq_tests::walkthrough::{Reader, Step};
 
-const PAGE: &str = include_str!("../../../deploy/manual/security.md");
+const PAGE: &str = include_str!("../../../deploy/examples/secure-cluster.md");
 
 #[tokio::test]
 async fn the_walkthrough_secures_three_nodes() {
