@@ -1,4 +1,4 @@
-//! The constant behind each fixed limit of the page. A row names its limit by the first words of the description.
+//! The constant behind each fixed limit of the pages. A row names its limit by the first words of the description.
 
 use kubemq_access::limits as access;
 use kubemq_bindings::limits as bindings;

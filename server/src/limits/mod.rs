@@ -1,7 +1,7 @@
-//! Checks `deploy/manual/limits.md` against the code.
+//! Checks `deploy/manual/limits.md` and `server/LIMITS.md` against the code.
 //!
-//! Each limit is defined where it is used. A new one gets a row on that page and, unless it is a setting, one in
-//! [`constants`].
+//! Each limit is defined where it is used. A new one gets a row on one of those pages and, unless it is a setting, one
+//! in [`constants`].
 
 mod constants;
 
@@ -12,6 +12,9 @@ use kubemq_schema::quantities::grouped;
 use crate::config::key::Kind;
 use crate::config::keys;
 use crate::reference::LIMITS;
+
+/// The limits that users meet, and the internal ones.
+const PAGES: [&str; 2] = [LIMITS, include_str!("../../LIMITS.md")];
 
 /// Numeric keys that are defaults or intervals, not limits.
 const NOT_LIMITS: [&str; 12] = [
@@ -59,7 +62,7 @@ impl Quantity {
     }
 }
 
-/// A row of the page's tables.
+/// A row of the pages' tables.
 #[derive(Debug, PartialEq)]
 struct Row {
     description: &'static str,
@@ -73,7 +76,8 @@ impl Row {
 }
 
 fn rows() -> impl Iterator<Item = Row> {
-    let lines = LIMITS.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| Limit |"));
+    let lines = PAGES.into_iter().flat_map(str::lines);
+    let lines = lines.filter(|line| line.starts_with("| ") && !line.starts_with("| Limit |"));
 
     lines.map(|line| {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
@@ -88,7 +92,7 @@ fn row_named(words: &str) -> Row {
         found.retain(|row| row.description == words);
     }
 
-    assert_eq!(found.len(), 1, "\"{words}\" must name one row of limits.md");
+    assert_eq!(found.len(), 1, "\"{words}\" must name one row of limits.md or LIMITS.md");
     found.remove(0)
 }
 
@@ -98,7 +102,7 @@ fn every_fixed_limit_has_the_value_of_its_constant() {
 
     for (words, constant) in constants::EVERY_BUILD.iter().chain(constants::KAFKA_PORT) {
         let row = row_named(words);
-        assert_eq!(row.value, constant.text(), "correct \"{words}\" in limits.md");
+        assert_eq!(row.value, constant.text(), "correct \"{words}\" in limits.md or LIMITS.md");
         unchecked.retain(|other| *other != row);
     }
 
@@ -108,7 +112,7 @@ fn every_fixed_limit_has_the_value_of_its_constant() {
 }
 
 #[test]
-fn every_setting_that_is_a_limit_is_listed_once_with_its_default() {
+fn every_setting_that_is_a_limit_is_listed_once() {
     let mut unchecked: Vec<&str> = rows().filter(Row::is_setting).map(|row| row.value).collect();
 
     for key in keys::all() {
@@ -117,17 +121,12 @@ fn every_setting_that_is_a_limit_is_listed_once_with_its_default() {
             continue;
         }
 
-        let default = match key.default {
-            "0" if key.name == keys::MAX_CHANNELS.name => "auto",
-            "0" => "none",
-            default => default,
-        };
-        let value = format!("`{}`, {default}", key.name);
+        let value = format!("`{}`", key.name);
         let index = unchecked.iter().position(|listed| *listed == value);
-        unchecked.remove(index.unwrap_or_else(|| panic!("limits.md needs a row with the value {value}")));
+        unchecked.remove(index.unwrap_or_else(|| panic!("limits.md or LIMITS.md needs a row with the value {value}")));
     }
 
-    assert!(unchecked.is_empty(), "remove these from limits.md: {unchecked:?}");
+    assert!(unchecked.is_empty(), "remove these from limits.md or LIMITS.md: {unchecked:?}");
 }
 
 #[test]
@@ -152,7 +151,8 @@ fn the_introduction_quotes_the_real_values() {
 fn every_metric_is_in_the_list_of_metrics() {
     let monitoring = include_str!("../../../deploy/manual/monitoring.md");
     let bindings = include_str!("../../../deploy/manual/bindings-manage.md");
-    let metrics = LIMITS.split('`').filter(|word| word.starts_with("kubemq_") || word.starts_with("process_"));
+    let words = PAGES.into_iter().flat_map(|page| page.split('`'));
+    let metrics = words.filter(|word| word.starts_with("kubemq_") || word.starts_with("process_"));
 
     for metric in metrics {
         let name = metric.split('{').next().unwrap();

@@ -5,7 +5,7 @@ mod tasks;
 use self::tasks::TASKS;
 use crate::config::key::Key;
 
-/// The page that lists all limits. It is not generated: tests compare its values with the code.
+/// The page of the limits that users meet. It is not generated: tests compare its values with the code.
 pub const LIMITS: &str = include_str!("../../../deploy/manual/limits.md");
 
 const CONFIGURATION_INTRODUCTION: &str = "\

@@ -5,6 +5,7 @@ import statistics
 
 # Student's t for a two-sided 95 % interval, by degrees of freedom.
 T_VALUES = {2: 4.303, 3: 3.182, 4: 2.776, 5: 2.571, 6: 2.447, 7: 2.365, 8: 2.306, 9: 2.262, 14: 2.145, 29: 2.045}
+MIN_PAIRS_FOR_INTERVAL = 3
 
 
 def mean(samples, figure):
@@ -23,7 +24,7 @@ def ratio(ratios):
     '1.99 (1.84 to 2.15)'
     """
     center = statistics.geometric_mean(ratios)
-    if len(ratios) < 3:
+    if len(ratios) < MIN_PAIRS_FOR_INTERVAL:
         return f"{center:.2f}"
 
     t_value = min(value for freedom, value in T_VALUES.items() if freedom < len(ratios))

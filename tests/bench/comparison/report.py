@@ -1,5 +1,7 @@
 """The tables, as Markdown. `results` maps rows to what the runner returned for them."""
 
+import re
+
 from . import figures
 from .broker import ROOT
 from .machine import Failure
@@ -12,6 +14,7 @@ MAX_WARM_COMPILER_SHARE = 0.15
 START_MARKER = "<!-- Start of the results that tests/bench/compare generates. -->\n"
 CLIENTS_MARKER = "<!-- Start of the results for many clients that tests/bench/compare generates. -->\n"
 JOBS_MARKER = "<!-- Start of the results for background jobs that tests/bench/compare generates. -->\n"
+COSTS_MARKER = "<!-- Start of the costs that tests/bench/compare generates. -->\n"
 END_MARKER = "<!-- End of the generated results. -->\n"
 
 
@@ -236,21 +239,42 @@ def two_programs(results):
     )
 
 
-def replace_section(page, start_marker, text):
-    before, _, rest = page.read_text().partition(start_marker)
+def manual_cells(row, result):
+    """Returns a row's line in the manual. It shows the long runs only if they are enough for an interval."""
+    kind = "long" if len(result["long"][0]) >= figures.MIN_PAIRS_FOR_INTERVAL else "short"
+    own, other, ratio = pair_cells(row, result[kind])
+    work = row.title.partition(" ÷ ")[0]
+    peer = result["other"].split()[0]
+    ratio_without_interval = re.sub(r" \(.*\)", "", ratio)
+    return [work, own, f"{peer}: {other}", ratio_without_interval]
+
+
+def update_manual(results):
+    """Replaces the lines of the manual's table that have a saved row. The page chooses which workloads it shows."""
+    text = PAGE.read_text()
+    for row, result in results.items():
+        if row.peers:
+            cells = manual_cells(row, result)
+            text = re.sub(rf"(?m)^\| {re.escape(cells[0])} \|.*$", f"| {' | '.join(cells)} |", text)
+    PAGE.write_text(text)
+
+
+def replace_section(start_marker, text):
+    before, _, rest = DETAILS_PAGE.read_text().partition(start_marker)
     _, marker, after = rest.partition(END_MARKER)
     if not marker:
-        raise Failure(f"{page} has lost the comments that mark its generated part")
-    page.write_text(f"{before}{start_marker}\n{text}{END_MARKER}{after}")
+        raise Failure(f"{DETAILS_PAGE} has lost the comments that mark its generated part")
+    DETAILS_PAGE.write_text(f"{before}{start_marker}\n{text}{END_MARKER}{after}")
 
 
 def write(results):
-    """Replaces the sections that have saved rows."""
+    """Replaces the sections that have saved rows, and those rows in the manual."""
     if brokers := only(BROKER_ROWS, results):
         details = costs({row: result for row, result in brokers.items() if row.peers}) + conditions(brokers)
-        replace_section(PAGE, START_MARKER, brokers_summary(brokers))
-        replace_section(DETAILS_PAGE, START_MARKER, details)
+        replace_section(START_MARKER, brokers_summary(brokers))
+        replace_section(COSTS_MARKER, details)
     if clients := only(CLIENT_ROWS, results):
-        replace_section(PAGE, CLIENTS_MARKER, clients_summary(clients))
+        replace_section(CLIENTS_MARKER, clients_summary(clients))
     if jobs := only(JOB_ROWS, results):
-        replace_section(PAGE, JOBS_MARKER, jobs_summary(jobs))
+        replace_section(JOBS_MARKER, jobs_summary(jobs))
+    update_manual(results)

@@ -98,9 +98,9 @@ pub(super) fn families(buffers: &[Buffer]) -> [MetricFamily; 2] {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn every_buffer_on_the_page_of_limits_exists() {
-        let page = include_str!("../../../../deploy/manual/limits.md");
-        for rest in page.split("{buffer=").skip(1) {
+    fn every_buffer_on_the_pages_of_limits_exists() {
+        let pages = concat!(include_str!("../../../../deploy/manual/limits.md"), include_str!("../../../LIMITS.md"));
+        for rest in pages.split("{buffer=").skip(1) {
             let (quoted_name, _) = rest.split_once('}').unwrap();
             assert!(include_str!("buffers.rs").contains(quoted_name), "there is no buffer {quoted_name}");
         }
