@@ -782,7 +782,7 @@ limits:
   # that will not be read or due soon are kept on disk instead. If the parts that must stay in memory do not fit
   # (channels, about one byte for each run on disk, released messages, and delayed messages that have become due),
   # sends are rejected; settlements never are. If many delayed messages become due at once and fill half of this
-  # memory, the next ones wait, in all queues, until consumers have caught up. Values: auto, or 1MiB to 1024GiB.
+  # memory, the next ones of unread queues wait until consumers have caught up. Values: auto, or 1MiB to 1024GiB.
   # Environment: LIMITS_INDEX. Since 0.1.
   index: auto
 

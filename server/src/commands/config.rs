@@ -59,7 +59,7 @@ enum ConfigCommand {
     },
     /// Print an example configuration file with every key, its meaning, range and default
     Example,
-    /// Print the reference of all keys and limits, and what happens at each limit, in Markdown
+    /// Print the reference of all keys, and the limits that calls can reach, in Markdown
     Reference {
         /// Print only this page
         page: Option<Page>,

@@ -157,7 +157,7 @@ keys! {
              memory do not fit (channels, about one byte for each run on disk, released messages, \
              and delayed messages that have become due), sends are \
              rejected; settlements never are. If many delayed messages become due at once and fill half of this \
-             memory, the next ones wait, in all queues, until consumers have caught up.",
+             memory, the next ones of unread queues wait until consumers have caught up.",
         since: "0.1",
     }
 
