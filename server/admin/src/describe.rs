@@ -1,6 +1,7 @@
 //! The API's terms for kinds of channels, findings and counts.
 
 use kubemq_api::{ChannelKind, Finding, FindingCode, Restriction, Severity};
+pub(crate) use kubemq_api_codec::fields::api_kind;
 use kubemq_broker::Kind;
 use kubemq_gateway::inspect;
 use kubemq_schema::quantities::grouped;
@@ -14,18 +15,6 @@ pub(crate) fn broker_kind(kind: ChannelKind) -> Kind {
         ChannelKind::Commands => Kind::Commands,
         ChannelKind::Queries => Kind::Queries,
         ChannelKind::Exchanges => Kind::Exchange,
-    }
-}
-
-/// Converts the broker's kind of channel to the API's.
-pub(crate) fn api_kind(kind: Kind) -> ChannelKind {
-    match kind {
-        Kind::Queue => ChannelKind::Queues,
-        Kind::EventsStore => ChannelKind::EventsStore,
-        Kind::Events => ChannelKind::Events,
-        Kind::Commands => ChannelKind::Commands,
-        Kind::Queries => ChannelKind::Queries,
-        Kind::Exchange => ChannelKind::Exchanges,
     }
 }
 

@@ -16,7 +16,7 @@
 //! | `access` | Who a request's caller is, and what it may do |
 //! | `shared` | What start-up provides, and the state that all handlers share |
 //! | `history`, `metrics` | Samples of the last hour, and the conditions found in them; the Prometheus metrics |
-//! | `conventions`, `describe`, `time`, `viewer` | What all routes have in common; the API's terms; its times; what a caller may see |
+//! | `conventions`, `describe`, `viewer` | What all routes have in common; the API's terms; what a caller may see |
 //!
 //! Start reading at [`serve`], then in `api`.
 
@@ -36,7 +36,6 @@ mod shared;
 mod stats;
 #[cfg(test)]
 mod tests;
-mod time;
 mod viewer;
 
 pub use self::metrics::{Metrics, PortMetrics};

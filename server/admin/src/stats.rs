@@ -4,6 +4,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
+use kubemq_api_codec::time;
 use kubemq_broker::Kind;
 use kubemq_gateway::Error;
 use kubemq_gateway::channels::ChannelView;
@@ -13,7 +14,6 @@ use super::access;
 use super::api::{Call, Problem};
 use crate::conventions::json_response;
 use crate::shared::Shared;
-use crate::time;
 
 pub(super) async fn queues(call: Result<Call, Problem>) -> Response {
     envelope(async { Ok(statistics(&call?, Kind::Queue).await?) }.await)

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kubemq_api::{ChannelKind, FilePart, FilePartResult, RejectedLines};
+use kubemq_api::{ChannelKind, FilePartResult, RejectedLines};
 use serde_json::json;
 
 use crate::flags::integer;
-use crate::management::{Management, Method, RequestError, encode};
+use crate::management::{Management, RequestError, encode};
 use crate::output::{self, CommandOutcome, Failure, Progress, units};
 
 /// The max number of rejections that an error lists. Consecutive lines with the same error are one.
@@ -83,6 +83,14 @@ impl Import {
         Ok(if self.is_stdin() { Box::new(io::stdin()) } else { Box::new(File::open(&self.file)?) })
     }
 
+    /// Returns the JSON of a [`kubemq_api::FilePart`]. Base64 needs no escapes, and serde's search for them would take
+    /// most of the command's time, because this crate is not optimized.
+    fn file_part(&self, bytes: &[u8], is_last: bool, cursor: Option<&str>) -> String {
+        let head = format!(r#"{{"isLast":{is_last},"cursor":{},"fromLine":{}"#, json!(cursor), self.from_line);
+
+        [&head, r#","bytesBase64":""#, &STANDARD.encode(bytes), r#""}"#].concat()
+    }
+
     /// Sends the file in parts, and stops after the first in which a message fails.
     async fn send_all(&self, broker: &Management, path: &str, verb: &str, totals: &mut Totals) -> Result<(), String> {
         let unreadable = |error| format!("could not read {}: {error}", self.file.display());
@@ -90,16 +98,15 @@ impl Import {
         let mut progress = Progress::default();
         let mut unsent = Vec::new();
         let mut size = FIRST_PART_BYTES;
-        let mut cursor = None;
+        let mut cursor: Option<String> = None;
 
         loop {
             // One more byte tells whether the part is the last.
             let missing = (size + 1).saturating_sub(unsent.len());
             input.by_ref().take(missing as u64).read_to_end(&mut unsent).map_err(unreadable)?;
-            let bytes_base64 = STANDARD.encode(&unsent[..size.min(unsent.len())]);
-            let part = FilePart { bytes_base64, is_last: unsent.len() <= size, cursor, from_line: self.from_line };
+            let part = self.file_part(&unsent[..size.min(unsent.len())], unsent.len() <= size, cursor.as_deref());
 
-            let response = broker.send(Method::POST, path, &part).await;
+            let response = broker.post_encoded(path, part).await;
             let result: FilePartResult = response.map_err(|error| match error {
                 RequestError::Rejected(problem) if problem.status < 500 || problem.status == 503 => problem.detail,
                 error if path.ends_with("dryRun=true") => error.to_string(),

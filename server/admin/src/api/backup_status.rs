@@ -1,11 +1,11 @@
 //! What the overview says about the backups in the bucket.
 
 use kubemq_api::{Backups, Finding, FindingCode, SavedBackup, Severity};
+use kubemq_api_codec::time;
 use kubemq_management::backup::{BackupState, BackupStatus, Manifest};
 
 use super::Call;
 use crate::describe::{counted, finding};
-use crate::time;
 
 pub(super) fn describe(call: &Call, status: &BackupStatus) -> Backups {
     // The error may name paths and hosts.

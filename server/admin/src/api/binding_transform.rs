@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kubemq_api::{TransformResult, TransformTest};
+use kubemq_api_codec::fields::broker_body;
 use kubemq_bindings::sample;
 use kubemq_connectors::transform::Transform;
 use kubemq_connectors::{Failure, FailureClass};
@@ -10,7 +11,7 @@ use kubemq_connectors::{Failure, FailureClass};
 use super::bindings::{BindingPath, local};
 use super::extract::{Json, Path};
 use super::routes::{Routes, routes};
-use super::{Call, Problem, send};
+use super::{Call, Problem};
 use crate::access;
 
 pub(super) fn routes() -> Routes {
@@ -47,7 +48,7 @@ async fn transform_sample(
             binding.transform.clone().ok_or_else(missing)?
         }
     };
-    let body = send::body(message.body.take(), message.body_base64.take())?.unwrap_or_default();
+    let body = broker_body(message.body.take(), message.body_base64.take())?.unwrap_or_default();
     let message = Arc::new(sample::message(message, body.into(), Some(&binding)));
     let is_outage = |failure: &Failure| failure.class() == FailureClass::Unavailable;
     match transform.run(&message).await {

@@ -3,22 +3,20 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kubemq_api::{
-    AsOfQuery, Browse, BrowsePage, BrowseStart, BrowseState, CausePage, ChannelKind, DeadLetterCause, DeadLetterSource,
-    KafkaHeader, KafkaRecord, Message, MessageHolder, MessagePartition, MessagePolicy, MessageStatus, Restriction,
+    AsOfQuery, Browse, BrowsePage, BrowseStart, BrowseState, CausePage, ChannelKind, DeadLetterCause, KafkaHeader,
+    KafkaRecord, Message, MessageHolder, MessageStatus, Restriction,
 };
-use kubemq_formats::{Partition, Policy};
-use kubemq_gateway::send::DeadLetter;
+use kubemq_api_codec::fields::{api_partition, api_policy, api_source};
+use kubemq_api_codec::time;
 use kubemq_management::browse::{self, BrowsedMessage};
 use kubemq_management::scan::{Position, RecordView, Start, StoredMessage, reason};
 use kubemq_policy::filter::{Filter, FilterError};
-use kubemq_proto::validate::QueueLimits;
 use serde::Deserialize;
 
 use super::extract::{ChannelPath, Json, Path, Query, as_of};
 use super::routes::{Routes, routes};
 use super::{Call, Problem};
-use crate::describe::{api_kind, api_restriction, broker_kind};
-use crate::time;
+use crate::describe::{api_restriction, broker_kind};
 
 pub(super) fn routes() -> Routes {
     routes! {
@@ -172,30 +170,13 @@ pub(super) fn position(cursor: Option<&str>, pointer: &str) -> Result<Option<Pos
 }
 
 fn describe(call: &Call, BrowsedMessage { stored, status }: BrowsedMessage) -> Message {
-    let policy = policy(&stored.policy, call.session.limits());
-    let partition_hints = partition_hints(&stored.partition);
+    let policy = api_policy(&stored.policy, call.session.limits());
+    let partition_hints = api_partition(&stored.partition);
     let message = Message { policy, partition_hints, ..describe_content(stored) };
     match status {
         Some(status) => with_status(call, message, status),
         None => message,
     }
-}
-
-/// Returns the policy that would send a message again without its delay, unless that is the default.
-pub(super) fn policy(policy: &Policy, limits: &QueueLimits) -> Option<MessagePolicy> {
-    let Policy { expiration_seconds, max_receive_count, dead_letter_queue, .. } = policy.clone();
-    // A message without a receive limit is stored with this broker's, which must not follow it to another broker.
-    let is_default_limit = max_receive_count == limits.max_receive_count.unsigned_abs();
-    let max_receive_count = if is_default_limit { 0 } else { max_receive_count };
-
-    let policy = MessagePolicy { expiration_seconds, delay_seconds: 0, max_receive_count, dead_letter_queue };
-    Some(policy).filter(|policy| *policy != MessagePolicy::default())
-}
-
-/// Returns the partitioning hints of a message that has any.
-pub(super) fn partition_hints(partition: &Partition) -> Option<MessagePartition> {
-    let Partition { topic, number, key } = partition.clone();
-    Some(MessagePartition { topic, number, key }).filter(|hints| *hints != MessagePartition::default())
 }
 
 fn describe_record(record: RecordView) -> KafkaRecord {
@@ -229,7 +210,7 @@ pub(super) fn describe_content(stored: StoredMessage) -> Message {
         summary: letter.map(|letter| reason::summary(&letter.reason)),
         cause: letter.map(|letter| reason::cause(&letter.reason)),
         attempts: letter.and_then(|letter| letter.attempts),
-        source: letter.map(source),
+        source: letter.map(api_source),
         metadata,
         record: RecordView::of(&tags).map(describe_record),
         tags,
@@ -238,14 +219,6 @@ pub(super) fn describe_content(stored: StoredMessage) -> Message {
         size: stored.size,
         truncated: (body.len() as u64) < stored.size,
         ..Message::default()
-    }
-}
-
-pub(super) fn source(DeadLetter { origin, .. }: &DeadLetter) -> DeadLetterSource {
-    DeadLetterSource {
-        kind: origin.kind.map(api_kind),
-        channel: origin.channel.clone(),
-        binding: origin.binding.clone(),
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use kubemq_api::{Channel, ChannelKind, ChannelOrder, ChannelQuery, ChannelTotals, Page};
+use kubemq_api_codec::time;
 use kubemq_formats::names::is_forward_queue;
 use kubemq_management::inventory::{ChannelFigures, Inventory};
 
@@ -13,7 +14,6 @@ use super::page::Pager;
 use super::routes::{Routes, routes};
 use super::{Call, Problem};
 use crate::describe::api_kind;
-use crate::time;
 
 /// How many times of oldest messages are read from the log at once.
 const CONCURRENT_READS: usize = 16;

@@ -7,6 +7,7 @@ use kubemq_api::{
     AsOfQuery, Backlog, BacklogQuery, ChannelClient, ChannelDetails, ChannelKind, ChannelSetting, ChannelSettings,
     Count,
 };
+use kubemq_api_codec::time;
 use kubemq_broker::Kind;
 use kubemq_gateway::Error;
 use kubemq_maintenance::retention::{RetentionLimits, TopicRetention};
@@ -21,7 +22,6 @@ use super::extract::{ChannelPath, Json, Path, Query, as_of};
 use super::routes::{Routes, routes};
 use super::{Call, Problem, exchanges};
 use crate::describe::broker_kind;
-use crate::time;
 
 /// The max number of clients in the details of a channel. Those with the most messages in flight come first.
 const MAX_CHANNEL_CLIENTS: usize = 100;

@@ -4,6 +4,7 @@ use axum::body::Bytes;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kubemq_api::{DryRunQuery, FilePart, FilePartResult, NextFilePart, RejectedLines};
+use kubemq_api_codec::import::Importer;
 use kubemq_formats::Enqueue;
 use kubemq_gateway::Error;
 use kubemq_management::import::lines::{Batch, Cursor, Part};
@@ -12,7 +13,7 @@ use serde_json::value::RawValue;
 
 use super::extract::{ChannelPath, Json, Path, Query, parse_json};
 use super::routes::{Routes, routes};
-use super::transfer::Importer;
+use super::transfer::{importer, read_line};
 use super::uploads::check_values;
 use super::{Call, Problem};
 use crate::describe::broker_kind;
@@ -44,7 +45,7 @@ async fn import_file_part(
     body: Bytes,
 ) -> Result<Json<FilePartResult>, Problem> {
     let kind = broker_kind(kind);
-    let importer = Importer::new(&call, kind, &name).await?;
+    let importer = importer(&call, kind, &name).await?;
     let (batch, messages) = call.blocking("import", move || read(&importer, &body)).await??;
 
     let imported = if dry_run || messages.is_empty() {
@@ -78,9 +79,9 @@ fn read(importer: &Importer, body: &[u8]) -> Result<(Batch, Vec<Enqueue>), Probl
     let max_line_bytes = importer.max_message_bytes.saturating_mul(2).saturating_add(LINE_OVERHEAD_BYTES);
     let batch = part.read(max_line_bytes).map_err(|error| Problem::invalid("", error.to_string()))?;
 
-    let read_line = |line: &RawValue| check_values(line.get().as_bytes()).and_then(|()| importer.read(line));
+    let read = |line: &RawValue| check_values(line.get().as_bytes()).and_then(|()| read_line(importer, line));
     let lines = batch.numbers.iter().zip(&batch.messages);
-    let messages = lines.map(|(number, line)| read_line(line).map_err(|problem| at_line(*number, &problem)));
+    let messages = lines.map(|(number, line)| read(line).map_err(|problem| at_line(*number, &problem)));
     let messages = messages.collect::<Result<_, _>>()?;
     Ok((batch, messages))
 }

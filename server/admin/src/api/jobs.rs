@@ -3,6 +3,7 @@
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use kubemq_api::{BrowseState, DryRunQuery, Filter, Job, JobAction, JobPreview, JobState, NewJob, Page, PageQuery};
+use kubemq_api_codec::time;
 use kubemq_management::jobs::{self, JobSpec};
 use serde::Deserialize;
 
@@ -10,7 +11,6 @@ use super::extract::{Json, Path, Query, as_of};
 use super::page::Pager;
 use super::routes::{Routes, routes};
 use super::{Call, Problem, browse};
-use crate::time;
 
 pub(super) fn routes() -> Routes {
     routes! {

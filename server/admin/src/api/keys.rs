@@ -1,13 +1,13 @@
 //! The keys of a queue.
 
 use kubemq_api::{ChannelKind, KeyQuery, Page, QueueKey};
+use kubemq_api_codec::time;
 use kubemq_management::browse::{KeySearch, ListedKey};
 
 use super::extract::{ChannelPath, Json, Path, Query};
 use super::routes::{Routes, routes};
 use super::{Call, Problem, page};
 use crate::describe::api_restriction;
-use crate::time;
 
 pub(super) fn routes() -> Routes {
     routes! {

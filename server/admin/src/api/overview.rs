@@ -1,6 +1,7 @@
 //! The state of the whole broker in one response.
 
 use kubemq_api::{Overview, OverviewTotals};
+use kubemq_api_codec::time;
 use kubemq_broker::Kind;
 use kubemq_formats::names::is_forward_queue;
 use kubemq_management::inventory::ChannelFigures;
@@ -10,7 +11,6 @@ use super::extract::Json;
 use super::findings::{self, Suspects};
 use super::routes::{Routes, routes};
 use super::{Call, backup_status, bucket, cluster, protections, quotas, throttling, transactions};
-use crate::time;
 
 pub(super) fn routes() -> Routes {
     routes! {

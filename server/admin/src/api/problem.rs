@@ -3,6 +3,7 @@
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use kubemq_api::FieldError;
+use kubemq_api_codec::fields::BodyError;
 use kubemq_broker::OperationError;
 use kubemq_formats::document::UnreadableDocument;
 use kubemq_gateway::Error;
@@ -175,6 +176,12 @@ impl From<ManagementError> for Problem {
             ManagementError::Commit(error) => error.into(),
             ManagementError::Session(error) => error.into(),
         }
+    }
+}
+
+impl From<BodyError> for Problem {
+    fn from(error: BodyError) -> Self {
+        Self::invalid("/bodyBase64", error.to_string())
     }
 }
 

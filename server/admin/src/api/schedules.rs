@@ -5,6 +5,7 @@ use kubemq_api::{
     DryRunQuery, MessagePolicy, NewMessage, NewSchedule, Page, PageQuery, Schedule, ScheduleSpec, ScheduleState,
     ScheduleStatus, SentMessage,
 };
+use kubemq_api_codec::fields::broker_policy;
 use kubemq_formats::Policy;
 use kubemq_management::definitions::{Definitions, Kind, Origin};
 use kubemq_management::schedules::{
@@ -18,7 +19,7 @@ use super::definitions::{self, Resource};
 use super::extract::{Json, Path, Query};
 use super::page::Pager;
 use super::routes::{Routes, routes};
-use super::{Call, Problem, send};
+use super::{Call, Problem};
 use crate::describe::api_kind;
 
 pub(super) fn routes() -> Routes {
@@ -204,7 +205,7 @@ pub(super) fn parse(name: &str, spec: ScheduleSpec) -> Result<node::Schedule, Pr
     if id.is_some() {
         return Err(Problem::invalid("/spec/message/id", "must be left out: the id of a tick is NAME@DUE"));
     }
-    let message = ScheduledMessage { metadata, tags, body, body_base64, policy: policy.map(send::policy) };
+    let message = ScheduledMessage { metadata, tags, body, body_base64, policy: policy.map(broker_policy) };
     let spec = node::ScheduleSpec { cron, zone, kind: Some(kind.name().to_owned()), channel, message, paused };
     node::Schedule::new(name, spec).map_err(|ScheduleError { key, problem }| match key {
         "name" => Problem::invalid(key, problem),

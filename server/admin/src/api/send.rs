@@ -1,10 +1,9 @@
 //! Sends one message, to try a consumer or to correct another.
 
 use axum::body::Bytes;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use kubemq_api::{ChannelKind, CorrectedMessage, Correction, MessagePartition, MessagePolicy, NewMessage, SentMessage};
-use kubemq_formats::{Enqueue, Message, Partition, Policy};
+use kubemq_api::{ChannelKind, CorrectedMessage, Correction, NewMessage, SentMessage};
+use kubemq_api_codec::fields::{broker_body, broker_partition, broker_policy};
+use kubemq_formats::{Enqueue, Message};
 use kubemq_gateway::Error;
 use kubemq_management::audit::{self, AuditEvent};
 use kubemq_management::correct::{self, Corrected};
@@ -65,8 +64,11 @@ async fn send_message(
     };
     let published = match kind {
         ChannelKind::Queues => {
-            let partition = partition(new.partition_hints);
-            call.session.sender().send(Enqueue { policy: new.policy.map(policy), partition, ..message.into() }).await
+            let partition = broker_partition(new.partition_hints);
+            call.session
+                .sender()
+                .send(Enqueue { policy: new.policy.map(broker_policy), partition, ..message.into() })
+                .await
         }
         ChannelKind::EventsStore => {
             call.require_leader().await?;
@@ -92,7 +94,7 @@ async fn send_message(
 /// Parses a message to send, and takes out its body.
 fn read_message(request: &[u8]) -> Result<(NewMessage, Vec<u8>), Problem> {
     let mut new: NewMessage = parse_upload(request)?;
-    let body = body(new.body.take(), new.body_base64.take())?;
+    let body = broker_body(new.body.take(), new.body_base64.take())?;
 
     Ok((new, body.unwrap_or_default()))
 }
@@ -137,33 +139,9 @@ fn read_correction(request: &[u8]) -> Result<correct::Correction, Problem> {
 
     Ok(correct::Correction {
         to: request.to,
-        body: body(request.body, request.body_base64)?.map(Into::into),
+        body: broker_body(request.body, request.body_base64)?.map(Into::into),
         metadata: request.metadata,
         tags: request.tags,
         as_of: as_of(request.as_of, "/asOf")?,
     })
-}
-
-/// Returns the body that a request gives as text or in Base64.
-pub(super) fn body(text: Option<String>, base64: Option<String>) -> Result<Option<Vec<u8>>, Problem> {
-    match (text, base64) {
-        (Some(_), Some(_)) => Err(Problem::invalid("/bodyBase64", "give either this or `body`")),
-        (None, Some(text)) => {
-            // The `base64` program wraps its lines.
-            let text: String = text.split_ascii_whitespace().collect();
-            let invalid = |error| Problem::invalid("/bodyBase64", format!("is not Base64: {error}"));
-            STANDARD.decode(text).map(Some).map_err(invalid)
-        }
-        (text, None) => Ok(text.map(String::into_bytes)),
-    }
-}
-
-pub(super) fn policy(policy: MessagePolicy) -> Policy {
-    let MessagePolicy { expiration_seconds, delay_seconds, max_receive_count, dead_letter_queue } = policy;
-    Policy { expiration_seconds, delay_seconds, max_receive_count, dead_letter_queue }
-}
-
-pub(super) fn partition(hints: Option<MessagePartition>) -> Partition {
-    let MessagePartition { topic, number, key } = hints.unwrap_or_default();
-    Partition { topic, number, key }
 }

@@ -3,13 +3,13 @@
 use kubemq_api::{
     ChannelKind, Offset, Page, Reset, ResetResult, ResetTarget, Subscriber, SubscriberQuery, SubscriberType,
 };
+use kubemq_api_codec::time;
 use kubemq_management::offsets::{self, ResetTo, SubscriberName};
 use serde::Deserialize;
 
 use super::extract::{ChannelPath, Json, Path, Query, as_of};
 use super::routes::{Routes, routes};
 use super::{Call, Problem, page};
-use crate::time;
 
 pub(super) fn routes() -> Routes {
     routes! {

@@ -6,6 +6,7 @@ use kubemq_api::{
     ChannelKind, DryRunQuery, Finding, FindingCode, Page, Severity, Transaction, TransactionAbort, TransactionQuery,
     TransactionTopic,
 };
+use kubemq_api_codec::time;
 use kubemq_management::offsets::SubscriberName;
 use kubemq_management::state::catch_up;
 use kubemq_management::transactions::{self, Blocker, TransactionKey};
@@ -16,7 +17,6 @@ use super::page::Pager;
 use super::routes::{Routes, routes};
 use super::{Call, Problem};
 use crate::describe::finding;
-use crate::time;
 
 /// The max number of readers that a finding names.
 const MAX_NAMED_READERS: usize = 3;

@@ -3,20 +3,15 @@
 use std::collections::BTreeMap;
 
 use axum::body::Bytes;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use kubemq_api::{
-    Browse, DryRunQuery, ExportPage, ExportedMessage, ImportResult, MessageImport, RecordPartition, RejectedMessage,
-};
+use kubemq_api::{Browse, DryRunQuery, ExportPage, ExportedMessage, ImportResult, MessageImport, RejectedMessage};
+use kubemq_api_codec::export;
+use kubemq_api_codec::import::{ImportError, Importer};
 use kubemq_broker::Kind;
-use kubemq_formats::{Enqueue, Message};
+use kubemq_formats::Enqueue;
 use kubemq_gateway::Error;
 use kubemq_management::import::{self, MAX_IMPORTED_MESSAGES};
-use kubemq_management::scan::StoredMessage;
 use kubemq_management::state::{catch_up, partition_count};
-use kubemq_proto::kafka::placement;
-use kubemq_proto::validate::{QueueLimits, is_deliverable, may_be_empty};
-use serde_json::value::{RawValue, to_raw_value};
+use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 use super::extract::{ChannelPath, Json, Path, Query, pointer};
@@ -24,7 +19,6 @@ use super::routes::{Routes, routes};
 use super::uploads::parse_upload;
 use super::{Call, Problem, browse, send};
 use crate::describe::broker_kind;
-use crate::time;
 
 /// The fields that a browsed message has beyond those of an exported one. An import ignores them.
 const BROWSED_FIELDS: [&str; 14] = [
@@ -55,8 +49,6 @@ const COUNT_FIELDS: [&str; 8] = [
     "/policy/delaySeconds",
     "/policy/maxReceiveCount",
 ];
-/// The tag that chooses the partition of a stored event.
-const PARTITION_TAG: &str = "kafka.partition";
 /// What to do with a file of the user's own JSON documents.
 const OWN_JSON_ADVICE: &str =
     "an import reads exported messages; to send each line as a body, use `send CHANNEL @FILE --lines`";
@@ -93,46 +85,16 @@ async fn export_messages(
     let search = browse::search(request)?;
     let export = call.management.browser.export(&call.session, broker_kind(kind), &name, &search, end).await?;
     let limits = call.session.limits().clone();
-    let encode = move || {
-        let line = |stored| to_raw_value(&exported(stored, &name, export.partitions, &limits)).unwrap_or_default();
-        ExportPage {
-            items: export.page.items.into_iter().map(line).collect(),
-            scanned: export.page.scanned,
-            unreadable: export.unreadable,
-            withheld: export.withheld,
-            delayed: export.delayed,
-            next: export.page.next.map(|position| format!("{position}.{}", export.end)),
-            stale: export.page.is_stale,
-        }
+    let encode = move || ExportPage {
+        items: export::lines(export.page.items, &name, export.partitions, &limits),
+        scanned: export.page.scanned,
+        unreadable: export.unreadable,
+        withheld: export.withheld,
+        delayed: export.delayed,
+        next: export.page.next.map(|position| format!("{position}.{}", export.end)),
+        stale: export.page.is_stale,
     };
     call.blocking("export", encode).await.map(Json)
-}
-
-fn exported(stored: StoredMessage, channel: &str, partitions: u16, limits: &QueueLimits) -> ExportedMessage {
-    let Message { id, client, metadata, body, tags, .. } = stored.message;
-    // JSON needs six bytes for a control character, so Base64 is the shorter form of such a body.
-    let is_text = |text: &&str| !text.bytes().any(|byte| byte < b' ' && !matches!(byte, b'\t' | b'\n' | b'\r'));
-    let text = std::str::from_utf8(&body).ok().filter(is_text);
-    let position = stored.position.filter(|_| partitions > 1);
-    let letter = stored.dead_letter.as_ref();
-    ExportedMessage {
-        id: Some(id),
-        channel: Some(channel.to_owned()),
-        sequence: stored.sequence,
-        time: Some(time::format(stored.stored_at)),
-        due_at: stored.due_at.map(time::format),
-        client_id: Some(client).filter(|client| !client.is_empty()),
-        reason: letter.map(|letter| letter.reason.clone()),
-        attempts: letter.and_then(|letter| letter.attempts),
-        source: letter.map(browse::source),
-        policy: browse::policy(&stored.policy, limits),
-        partition: browse::partition_hints(&stored.partition),
-        kafka_partition: position.map(|position| RecordPartition { number: position.partition, of: partitions }),
-        metadata,
-        tags,
-        body: text.map(str::to_owned),
-        body_base64: text.is_none().then(|| STANDARD.encode(&body)),
-    }
 }
 
 /// Sends exported messages to a queue, or stores them as events. The channel's rules apply as for any other sender.
@@ -152,8 +114,8 @@ async fn import_messages(
     body: Bytes,
 ) -> Result<Json<ImportResult>, Problem> {
     let kind = broker_kind(kind);
-    let importer = Importer::new(&call, kind, &name).await?;
-    let messages = call.blocking("import", move || importer.read_all(&body)).await??;
+    let importer = importer(&call, kind, &name).await?;
+    let messages = call.blocking("import", move || read_all(&importer, &body)).await??;
     if dry_run {
         return Ok(Json(ImportResult::default()));
     }
@@ -166,89 +128,54 @@ async fn import_messages(
     }))
 }
 
+/// Checks that the caller may import into a channel.
+pub(super) async fn importer(call: &Call, kind: Kind, name: &str) -> Result<Importer, Problem> {
+    import::check(&call.session, kind, name)?;
+    if kind == Kind::EventsStore {
+        // The topic may have been created on another node a moment ago.
+        catch_up(&call.gateway).await;
+    }
+
+    Ok(Importer {
+        channel: name.to_owned(),
+        caller: call.session.caller.identity.client().map(str::to_owned),
+        anonymous_client: send::ANONYMOUS_CLIENT_ID,
+        now: call.now(),
+        max_message_bytes: call.session.limits().max_message_bytes,
+        partitions: partition_count(&call.session, kind, name),
+    })
+}
+
 /// Turns the body of an import into messages to send.
-pub(super) struct Importer {
-    channel: String,
-    /// The authenticated name, under which every message is sent.
-    caller: Option<String>,
-    now: u64,
-    pub(super) max_message_bytes: usize,
-    /// The number of partitions of the channel.
-    partitions: u16,
+fn read_all(importer: &Importer, body: &[u8]) -> Result<Vec<Enqueue>, Problem> {
+    let MessageImport { messages } = parse_upload(body)?;
+    if messages.len() > MAX_IMPORTED_MESSAGES {
+        return Err(Problem::invalid("/messages", format!("may have at most {MAX_IMPORTED_MESSAGES} messages")));
+    }
+
+    let read = |(index, line): (usize, Box<RawValue>)| {
+        read_line(importer, &line).map_err(|problem| problem.within(&format!("/messages/{index}")))
+    };
+    messages.into_iter().enumerate().map(read).collect()
 }
 
-impl Importer {
-    /// Checks that the caller may import into a channel.
-    pub(super) async fn new(call: &Call, kind: Kind, name: &str) -> Result<Self, Problem> {
-        import::check(&call.session, kind, name)?;
-        if kind == Kind::EventsStore {
-            // The topic may have been created on another node a moment ago.
-            catch_up(&call.gateway).await;
-        }
+/// Turns a line into a message to send.
+pub(super) fn read_line(importer: &Importer, line: &RawValue) -> Result<Enqueue, Problem> {
+    let message = match importer.read_exported(line) {
+        Some(message) => message,
+        None => importer.convert(parse_edited(line)?),
+    };
 
-        Ok(Self {
-            channel: name.to_owned(),
-            caller: call.session.caller.identity.client().map(str::to_owned),
-            now: call.now(),
-            max_message_bytes: call.session.limits().max_message_bytes,
-            partitions: partition_count(&call.session, kind, name),
-        })
-    }
-
-    fn read_all(&self, body: &[u8]) -> Result<Vec<Enqueue>, Problem> {
-        let MessageImport { messages } = parse_upload(body)?;
-        if messages.len() > MAX_IMPORTED_MESSAGES {
-            return Err(Problem::invalid("/messages", format!("may have at most {MAX_IMPORTED_MESSAGES} messages")));
-        }
-        let read = |(index, line): (usize, Box<RawValue>)| {
-            self.read(&line).map_err(|problem| problem.within(&format!("/messages/{index}")))
-        };
-        messages.into_iter().enumerate().map(read).collect()
-    }
-
-    pub(super) fn read(&self, line: &RawValue) -> Result<Enqueue, Problem> {
-        let mut line = parse_line(line)?;
-        let body = send::body(line.body, line.body_base64)?.unwrap_or_default();
-        if body.is_empty() && line.metadata.is_empty() && !may_be_empty(|name| line.tags.contains_key(name)) {
-            return Err(Problem::invalid("/body", format!("{}; {OWN_JSON_ADVICE}", Error::EmptyMessage)));
-        }
-        if !is_deliverable(body.len(), self.max_message_bytes) {
-            return Err(Error::MessageTooLarge.into());
-        }
-        let mut policy = line.policy.map(send::policy);
-        if let Some(text) = line.due_at {
-            let invalid = || Problem::invalid("/dueAt", "must be a time such as 2025-01-31T12:00:00Z");
-            let delay = time::parse(&text).ok_or_else(invalid)?.saturating_sub(self.now).div_ceil(1_000_000_000);
-            policy.get_or_insert_default().delay_seconds = u32::try_from(delay).unwrap_or(u32::MAX);
-        }
-        if let Some(partition) = line.kafka_partition {
-            self.keep_partition(partition, &mut line.tags);
-        }
-        let client = self.caller.clone().or(line.client_id).filter(|client| !client.is_empty());
-        let message = Message {
-            id: line.id.unwrap_or_default(),
-            client: client.unwrap_or_else(|| send::ANONYMOUS_CLIENT_ID.to_owned()),
-            channel: self.channel.clone(),
-            metadata: line.metadata,
-            body: body.into(),
-            tags: line.tags,
-        };
-        Ok(Enqueue { message, policy, partition: send::partition(line.partition), ignored_bytes: 0 })
-    }
-
-    /// Names a record's partition in its tags, unless they already lead there. In a topic with another number of
-    /// partitions, the key decides.
-    fn keep_partition(&self, RecordPartition { number, of }: RecordPartition, tags: &mut BTreeMap<String, String>) {
-        let by_tags = placement(|name| tags.get(name).map(String::as_str)).partition % u32::from(self.partitions);
-
-        if of == self.partitions && by_tags != u32::from(number) {
-            tags.insert(PARTITION_TAG.to_owned(), number.to_string());
-        }
-    }
+    message.map_err(|error| match error {
+        ImportError::Body(error) => error.into(),
+        ImportError::Empty => Problem::invalid("/body", format!("{error}; {OWN_JSON_ADVICE}")),
+        ImportError::TooLarge => Error::MessageTooLarge.into(),
+        ImportError::InvalidDueTime => Problem::invalid("/dueAt", error.to_string()),
+    })
 }
 
-/// Parses an exported or a browsed message, and tells apart the other forms in which this program prints messages.
-fn parse_line(line: &RawValue) -> Result<ExportedMessage, Problem> {
+/// Parses an edited or a browsed message, and tells apart the other forms in which this program prints messages.
+fn parse_edited(line: &RawValue) -> Result<ExportedMessage, Problem> {
     let not_a_message = |error| Problem::invalid("", format!("is not a message: {error}"));
     let mut fields: Map<String, Value> = serde_json::from_str(line.get()).map_err(not_a_message)?;
     if fields.get("truncated") == Some(&Value::Bool(true)) {
@@ -322,20 +249,27 @@ mod tests {
     use crate::api::uploads::MAX_UPLOAD_VALUES;
 
     fn importer() -> Importer {
-        Importer { channel: "q".to_owned(), caller: None, now: 0, max_message_bytes: 4 << 20, partitions: 1 }
+        Importer {
+            channel: "q".to_owned(),
+            caller: None,
+            anonymous_client: "a",
+            now: 0,
+            max_message_bytes: 4 << 20,
+            partitions: 1,
+        }
     }
 
     #[test]
     fn only_a_kafka_record_may_be_empty() {
         let importer = importer();
-        assert!(importer.read_all(br#"{"messages": [{"body": "", "tags": {"kafka.tombstone": "true"}}]}"#).is_ok());
-        assert!(importer.read_all(br#"{"messages": [{"body": "", "tags": {"region": "eu"}}]}"#).is_err());
+        assert!(read_all(&importer, br#"{"messages": [{"body": "", "tags": {"kafka.tombstone": "true"}}]}"#).is_ok());
+        assert!(read_all(&importer, br#"{"messages": [{"body": "", "tags": {"region": "eu"}}]}"#).is_err());
     }
 
     #[test]
     fn the_values_of_an_import_are_bounded_but_not_the_commas_in_a_body() {
         let importer = importer();
-        let read = |messages: String| importer.read_all(format!(r#"{{"messages": [{messages}]}}"#).as_bytes());
+        let read = |messages: String| read_all(&importer, format!(r#"{{"messages": [{messages}]}}"#).as_bytes());
         assert!(read(format!(r#"{{"body": "\"{}"}}"#, ",".repeat(2 * MAX_UPLOAD_VALUES))).is_ok());
         let error = read(format!(r#"{{"tags": [{}0]}}"#, "0,".repeat(MAX_UPLOAD_VALUES))).unwrap_err();
         assert!(error.detail().contains("fields and tags"), "{error:?}");

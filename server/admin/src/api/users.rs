@@ -5,6 +5,7 @@ use axum::response::Response;
 use kubemq_access::Authenticated;
 use kubemq_access::users::{ADMIN, Password, StoredUser, Users, Verifiers};
 use kubemq_api::{ChannelKind, DryRunQuery, NewUser, Page, User, UserGrant, UserQuery, UserSpec, UserStatus};
+use kubemq_api_codec::time;
 use kubemq_broker::{Documents, Feature};
 use kubemq_formats::document::decode;
 use kubemq_management::definitions::{Definitions, Kind, Origin};
@@ -21,7 +22,6 @@ use super::routes::{Routes, routes};
 use super::{Call, Problem};
 use crate::access::SOCKET_CLIENT;
 use crate::describe::api_kind;
-use crate::time;
 
 pub(super) fn routes() -> Routes {
     routes! {

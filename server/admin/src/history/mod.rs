@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_api::Sample;
+use kubemq_api_codec::time;
 use kubemq_broker::Kind;
 use kubemq_gateway::{Caller, Gateway};
 use kubemq_management::inventory::{ChannelFigures, ReportCache};
 use parking_lot::Mutex;
 
 use self::conditions::{Candidates, Conditions, Trends};
-use crate::time;
 
 /// The time between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);

@@ -140,6 +140,11 @@ impl Management {
         self.send_if(method, path, body, None).await
     }
 
+    /// Like [`Self::send`], with a body that is already JSON.
+    pub(crate) async fn post_encoded<T: DeserializeOwned>(&self, path: &str, body: String) -> Result<T, RequestError> {
+        parse(&self.exchange(Method::POST, path, body.into_bytes(), None, RESPONSE_TIMEOUT).await?)
+    }
+
     /// Like [`Self::send`]. With a `revision`, the broker rejects the request unless the thing at `path` still has that
     /// revision, where 0 means that it must not exist.
     pub(crate) async fn send_if<T: DeserializeOwned>(

@@ -3,12 +3,14 @@
 use jiff::Timestamp;
 
 /// Formats nanoseconds since the Unix epoch, to the millisecond.
-pub(crate) fn format(nanos: u64) -> String {
+#[must_use]
+pub fn format(nanos: u64) -> String {
     format!("{:.3}", Timestamp::from_nanosecond(nanos.into()).unwrap_or_default())
 }
 
 /// Parses a time into nanoseconds since the Unix epoch. A time outside their range becomes the closest one.
-pub(crate) fn parse(text: &str) -> Option<u64> {
+#[must_use]
+pub fn parse(text: &str) -> Option<u64> {
     let nanos = text.parse::<Timestamp>().ok()?.as_nanosecond();
     Some(u64::try_from(nanos.max(0)).unwrap_or(u64::MAX))
 }
