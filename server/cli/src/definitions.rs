@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kubemq_api::{BindingOrigin, DefinitionAction, DefinitionChange, FieldChange};
+use kubemq_cli_text::escape;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -107,7 +108,7 @@ pub fn format_change(change: &DefinitionChange) -> String {
             (Some(before), None) => format!("    - {path}: {before}"),
             (None, after) => format!("    + {path}: {}", after.as_deref().unwrap_or_default()),
         };
-        lines.push(output::escape::one_line(&line).into_owned());
+        lines.push(escape::one_line(&line).into_owned());
     }
     lines.join("\n")
 }

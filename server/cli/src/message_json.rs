@@ -1,11 +1,9 @@
 //! Prints a message of any pattern: first its fields, then its body exactly as it was sent.
 
-use std::borrow::Cow;
 use std::io;
 
-use base64::Engine as _;
+use kubemq_cli_text::body::{on_one_line, readable, without_carriage_returns};
 use serde::Serialize;
-use serde::de::IgnoredAny;
 
 use super::output::{self, Format};
 
@@ -19,30 +17,16 @@ pub(super) fn text(format: Format, view: &impl Serialize, body: &[u8]) -> serde_
     let (name, body) = readable(body)?;
     Ok(match format {
         Format::Table => {
-            // A raw carriage return can only be whitespace between tokens.
-            let (view, body) = (output::indented(view)?, body.replace('\r', ""));
+            let view = output::indented(view)?;
+            let body = without_carriage_returns(&body);
             format!("{},\n    \"{name}\": {body}\n}}", view.trim_end_matches("\n}"))
         }
         Format::Json => {
             let view = serde_json::to_string(view)?;
-            // A JSON string cannot contain a raw line break, so these are only whitespace between tokens.
-            let body: String = body.split(['\n', '\r']).map(str::trim).collect();
+            let body = on_one_line(&body);
             format!("{},\"{name}\":{body}}}", view.strip_suffix('}').unwrap_or(&view))
         }
     })
-}
-
-/// Returns a body in the most readable of three forms, together with the form's name. A JSON body is kept verbatim,
-/// because parsing it into numbers and maps would change it.
-fn readable(body: &[u8]) -> serde_json::Result<(&'static str, Cow<'_, str>)> {
-    let Ok(text) = std::str::from_utf8(body) else {
-        let body = base64::engine::general_purpose::STANDARD.encode(body);
-        return Ok(("body_base64", format!("\"{body}\"").into()));
-    };
-    if serde_json::from_str::<IgnoredAny>(text).is_ok() {
-        return Ok(("body_json", text.trim().into()));
-    }
-    Ok(("body_string", serde_json::to_string(text)?.into()))
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ pub(super) struct Session {
     pub(super) client: Client,
     pub(super) connection: Connection,
     pub(super) runtime: Runtime,
+    is_terminal: bool,
 }
 
 /// Connects, runs `work` with the input to send, and returns the exit code of the process. The input is checked before
@@ -28,7 +29,7 @@ pub(super) fn run<T>(
     output::finish(client::run(|runtime| async move {
         let input = input?;
         let client = connection.connect(&runtime).await?;
-        work(Session { client, connection, runtime }, input).await
+        work(Session { client, connection, runtime, is_terminal: io::stdout().is_terminal() }, input).await
     }))
 }
 
@@ -39,7 +40,7 @@ impl Session {
 
     /// Returns whether a person reads the results. Scripts also parse table output, so only this output may change.
     pub(super) fn is_interactive(&self) -> bool {
-        self.is_table_output() && io::stdout().is_terminal()
+        self.is_table_output() && self.is_terminal
     }
 
     /// Prints a status line if the output is for humans. It goes to standard error, so it does not mix with the

@@ -29,9 +29,9 @@ type ApacheKafka struct {
 
 // StartApacheKafka starts the server that tests/services has installed in this directory, and waits until it listens.
 func StartApacheKafka(installation string) *ApacheKafka {
-	k := &ApacheKafka{Port: reservePort(), installation: installation, data: filepath.Join(Directory, "apache-kafka")}
+	k := &ApacheKafka{Port: ReservePort(), installation: installation, data: filepath.Join(Directory, "apache-kafka")}
 	properties := k.data + ".properties"
-	Check(os.WriteFile(properties, fmt.Appendf(nil, kafkaProperties, Address(k.Port), Address(reservePort()), k.data), 0o600))
+	Check(os.WriteFile(properties, fmt.Appendf(nil, kafkaProperties, Address(k.Port), Address(ReservePort()), k.data), 0o600))
 
 	ctx, cancel := Context()
 	defer cancel()

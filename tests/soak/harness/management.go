@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"crypto/tls"
 	"fmt"
 	"io"
 	"net/http"
@@ -10,17 +11,27 @@ import (
 	"strings"
 )
 
-// It uses no proxy, and keeps no connection to a process that may be killed.
-var web = http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+// web returns a client that uses no proxy, and keeps no connection to a process that may be killed.
+func web(trust *tls.Config) *http.Client {
+	return &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: trust}}
+}
+
+// URL returns the address of a path on one of the node's HTTP ports.
+func (n *Node) URL(port int, path string) string {
+	if n.TLS != nil {
+		return "https://" + Address(port) + path
+	}
+	return "http://" + Address(port) + path
+}
 
 // Request calls the management port, and copies a successful response to the writer.
 func (n *Node) Request(method, path string, to io.Writer) error {
 	ctx, cancel := Context()
 	defer cancel()
 
-	request := Must(http.NewRequestWithContext(ctx, method, "http://"+Address(n.httpPort)+path, nil))
+	request := Must(http.NewRequestWithContext(ctx, method, n.URL(n.HTTPPort, path), nil))
 	request.Header.Set("Content-Type", "application/json")
-	response, err := web.Do(request)
+	response, err := web(n.TLS).Do(request)
 	if err != nil {
 		return fmt.Errorf("node %s: %w", n.Name, err)
 	}
@@ -70,7 +81,7 @@ func (n *Node) Expect(metric string, expected int64) error {
 
 // Command runs a command of the command line against this node.
 func (n *Node) Command(arguments ...string) error {
-	_, err := n.runCommand(append(arguments, "--address", Address(n.GRPCPort), "--management", Address(n.httpPort))...)
+	_, err := n.runCommand(append(arguments, "--address", Address(n.GRPCPort), "--management", Address(n.HTTPPort))...)
 	return err
 }
 

@@ -2,6 +2,7 @@ package harness
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -23,6 +24,7 @@ type Node struct {
 	Data        string
 	GRPCPort    int
 	KafkaPort   int
+	HTTPPort    int
 	MemoryLimit int64
 	// Peers lists all nodes of its cluster, or none.
 	Peers Cluster
@@ -30,8 +32,9 @@ type Node struct {
 	Bindings string
 	// Program is the absolute path of the kubemq that it runs from its next start, and that its commands use.
 	Program string
+	// TLS is what Request needs to call a node that has a certificate.
+	TLS *tls.Config
 
-	httpPort       int
 	peerPort       int
 	settings       []string
 	mayExceedLimit atomic.Bool
@@ -50,10 +53,10 @@ func NewNode(name string, memoryLimit int64, settings ...string) *Node {
 	node := &Node{
 		Name:        name,
 		Data:        filepath.Join(Directory, name),
-		GRPCPort:    reservePort(),
-		KafkaPort:   reservePort(),
-		httpPort:    reservePort(),
-		peerPort:    reservePort(),
+		GRPCPort:    ReservePort(),
+		KafkaPort:   ReservePort(),
+		HTTPPort:    ReservePort(),
+		peerPort:    ReservePort(),
 		settings:    settings,
 		Program:     options.Program,
 		MemoryLimit: memoryLimit,
@@ -70,9 +73,9 @@ func (n *Node) Configure(settings ...string) {
 	n.settings = settings
 }
 
-// reservePort binds a socket that never listens. A node can bind the port too, but the kernel assigns it to no other
+// ReservePort binds a socket that never listens. A node can bind the port too, but the kernel assigns it to no other
 // process, even between restarts.
-func reservePort() int {
+func ReservePort() int {
 	socket := Must(syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0))
 	Check(syscall.SetsockoptInt(socket, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1))
 	Check(syscall.Bind(socket, &syscall.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}))
@@ -87,7 +90,7 @@ func Address(port int) string {
 func (n *Node) arguments() []string {
 	arguments := []string{
 		"server", "--name", n.Name, "--data", n.Data,
-		"--grpc-port", strconv.Itoa(n.GRPCPort), "--http-port", strconv.Itoa(n.httpPort),
+		"--grpc-port", strconv.Itoa(n.GRPCPort), "--http-port", strconv.Itoa(n.HTTPPort),
 	}
 	settings := []string{
 		"grpc.bindAddress=" + Host, "api.bindAddress=" + Host, "rest.enable=false",
@@ -122,7 +125,7 @@ func (n *Node) Start() {
 	log := Must(os.OpenFile(n.Data+".log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600))
 	defer log.Close()
 
-	command := n.newCommand(context.Background(), n.arguments())
+	command := n.NewCommand(context.Background(), n.arguments())
 	command.Stdout = log
 	command.Stderr = log
 

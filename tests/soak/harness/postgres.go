@@ -24,7 +24,7 @@ type Postgres struct {
 
 // StartPostgres starts the server that tests/services has unpacked in this directory, and waits until it responds.
 func StartPostgres(installation string) *Postgres {
-	port := reservePort()
+	port := ReservePort()
 	p := &Postgres{
 		URL:          "postgres://soak@" + Address(port) + "/postgres?sslmode=disable",
 		installation: installation,

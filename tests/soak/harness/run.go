@@ -164,7 +164,7 @@ func (n *Node) runCommand(arguments ...string) (int64, error) {
 	defer cancel()
 
 	var output strings.Builder
-	command := n.newCommand(ctx, arguments)
+	command := n.NewCommand(ctx, arguments)
 	command.Stdout = &output
 	command.Stderr = &output
 	Check(command.Start())
@@ -188,7 +188,8 @@ func (n *Node) runCommand(arguments ...string) (int64, error) {
 	}
 }
 
-func (n *Node) newCommand(ctx context.Context, arguments []string) *exec.Cmd {
+// NewCommand prepares a run of the node's program.
+func (n *Node) NewCommand(ctx context.Context, arguments []string) *exec.Cmd {
 	command := exec.CommandContext(ctx, n.Program, arguments...)
 	command.Dir = Directory
 	// The user's variables and contexts would configure the broker, or direct a command to another one.

@@ -28,7 +28,7 @@ func StartSeaweedFS(installation string) *SeaweedFS {
 	Check(os.Mkdir(data, 0o700))
 	Check(os.WriteFile(data+".json", []byte(seaweedIdentities), 0o600))
 
-	port := reservePort()
+	port := ReservePort()
 	arguments := []string{
 		"server", "-ip=" + Host, "-ip.bind=" + Host, "-dir=" + data, "-filer", "-s3", "-s3.iam=false",
 		"-s3.config=" + data + ".json", fmt.Sprintf("-s3.port=%d", port), "-master.volumeSizeLimitMB=1024", "-volume.max=200",
@@ -36,7 +36,7 @@ func StartSeaweedFS(installation string) *SeaweedFS {
 		"-master.telemetry=false", "-s3.port.iceberg=0",
 	}
 	for name := range strings.FieldsSeq("master.port master.port.grpc volume.port volume.port.grpc filer.port filer.port.grpc s3.port.grpc") {
-		arguments = append(arguments, fmt.Sprintf("-%s=%d", name, reservePort()))
+		arguments = append(arguments, fmt.Sprintf("-%s=%d", name, ReservePort()))
 	}
 
 	log := Must(os.Create(data + ".log"))
@@ -72,7 +72,7 @@ func (s *SeaweedFS) put(path, content string) error {
 	ctx, cancel := Context()
 	defer cancel()
 
-	response, err := web.Do(Must(http.NewRequestWithContext(ctx, "PUT", s.Endpoint+path, strings.NewReader(content))))
+	response, err := web(nil).Do(Must(http.NewRequestWithContext(ctx, "PUT", s.Endpoint+path, strings.NewReader(content))))
 	if err != nil {
 		return fmt.Errorf("SeaweedFS: %w", err)
 	}

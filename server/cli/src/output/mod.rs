@@ -7,11 +7,11 @@ use std::fmt;
 use std::io::{self, IsTerminal as _, Write};
 use std::process::ExitCode;
 
+use kubemq_cli_text::escape;
 use serde::Serialize;
 
 pub use self::progress::Progress;
 
-pub(crate) mod escape;
 pub(crate) mod progress;
 pub mod units;
 

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::{self, IsTerminal as _, Write as _};
 
-use super::escape;
+use kubemq_cli_text::escape;
 
 /// The width of a bar, in columns.
 const BAR_WIDTH: u64 = 20;

@@ -4,10 +4,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use kubemq_api::{Channel, Finding, Overview, OverviewTotals, Severity};
+use kubemq_cli_text::escape;
 use serde::Serialize;
 
 use super::screen::{Line, Size, Style};
-use crate::output::{Failure, escape, units};
+use crate::output::{Failure, units};
 
 /// The max number of problems on a screen.
 const MAX_PROBLEMS: usize = 3;

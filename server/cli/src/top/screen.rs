@@ -2,12 +2,11 @@
 
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
 
+use kubemq_cli_text::escape;
 use kubemq_runtime::Runtime;
 use rustix::termios::{self, LocalModes, OptionalActions, SpecialCodeIndex, Termios};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
-
-use crate::output::escape;
 
 /// Switches to the alternate screen, hides the cursor, and cuts long lines instead of wrapping them.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";

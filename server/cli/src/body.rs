@@ -1,24 +1,17 @@
 //! Reads message bodies from an argument, a file or standard input.
 #![expect(clippy::disallowed_types, reason = "reads the user's files; never runs in a node")]
 
-mod rows;
-
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Read};
 
 use bytes::Bytes;
+use kubemq_cli_text::rows::{Format, MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, Rows};
 use kubemq_schema::home;
 
-use self::rows::{Format, Rows};
 use super::client::MAX_MESSAGE_BYTES;
 use super::flags::FlagError;
-use super::output::Failure;
-
-/// Max number of messages in one request.
-const MAX_BATCH_MESSAGES: usize = 1000;
-/// Total body size at which no more messages are added to a request.
-const MAX_BATCH_BYTES: usize = 1 << 20;
+use super::output::{self, Failure};
 
 /// What to send.
 #[derive(Debug, clap::Args)]
@@ -52,13 +45,15 @@ impl BodyFlags {
             Source::Stdin => Format::RawLines,
         };
 
+        let rows = || source.open().map(|input| Rows::new(input, format, MAX_MESSAGE_BYTES, output::note));
+
         // An error halfway would leave the first rows sent.
         if let Source::File(path) = source
             && home::expand(path).is_file()
         {
-            Rows::new(source.open()?, format).check().map_err(|error| unreadable(path, &error))?;
+            rows()?.check().map_err(|error| unreadable(path, &error))?;
         }
-        Ok(Bodies::Lines(Rows::new(source.open()?, format), source.name().to_owned()))
+        Ok(Bodies::Lines(rows()?, source.name().to_owned()))
     }
 }
 

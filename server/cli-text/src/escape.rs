@@ -6,12 +6,14 @@
 use std::borrow::Cow;
 
 /// Escapes text that may span lines. Line feeds and tabs stay.
-pub(crate) fn lines(text: &str) -> Cow<'_, str> {
+#[must_use]
+pub fn lines(text: &str) -> Cow<'_, str> {
     escape(text, |character| !matches!(character, '\n' | '\t') && is_control(character))
 }
 
 /// Escapes text that must stay on one line, such as a cell of a table.
-pub(crate) fn one_line(text: &str) -> Cow<'_, str> {
+#[must_use]
+pub fn one_line(text: &str) -> Cow<'_, str> {
     escape(text, is_control)
 }
 

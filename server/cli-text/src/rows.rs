@@ -1,29 +1,35 @@
 //! Splits input into lines, or into the rows of a CSV file. A row keeps its quotes and separators.
 
 use std::collections::VecDeque;
+use std::fmt;
 use std::io::Read;
 
 use bytes::Bytes;
 use csv_core::ReadRecordResult;
 use kubemq_schema::text::{Decoder, Encoding};
 
-use super::{MAX_BATCH_BYTES, MAX_BATCH_MESSAGES};
-use crate::client::MAX_MESSAGE_BYTES;
-use crate::output;
+/// Max number of messages in one request.
+pub const MAX_BATCH_MESSAGES: usize = 1000;
+/// Total body size at which no more messages are added to a request.
+pub const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// How the input is split.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Format {
+pub enum Format {
+    /// Rows, in which a line break within quotes does not end the row.
     Csv,
+    /// Lines of text.
     Lines,
     /// The lines of a pipe, such as a log, in which a stray byte must not stop the command.
     RawLines,
 }
 
 /// A reader of non-empty lines or rows.
-pub(crate) struct Rows {
+pub struct Rows {
     input: Box<dyn Read>,
     format: Format,
+    max_row_bytes: usize,
+    warn: fn(fmt::Arguments<'_>),
     buffer: Vec<u8>,
     decoder: Decoder,
     parser: Box<csv_core::Reader>,
@@ -36,10 +42,14 @@ pub(crate) struct Rows {
 }
 
 impl Rows {
-    pub(super) fn new(input: Box<dyn Read>, format: Format) -> Self {
+    /// Creates a reader. It calls `warn` once if lines look like CSV.
+    #[must_use]
+    pub fn new(input: Box<dyn Read>, format: Format, max_row_bytes: usize, warn: fn(fmt::Arguments<'_>)) -> Self {
         Self {
             input,
             format,
+            max_row_bytes,
+            warn,
             buffer: vec![0; MAX_BATCH_BYTES],
             decoder: Decoder::default(),
             parser: Box::new(csv_core::Reader::new()),
@@ -52,14 +62,22 @@ impl Rows {
     }
 
     /// Reads to the end, only to find an error.
-    pub(super) fn check(mut self) -> Result<(), String> {
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::next_batch`].
+    pub fn check(mut self) -> Result<(), String> {
         self.has_warned = true;
         while !self.next_batch()?.is_empty() {}
         Ok(())
     }
 
     /// Waits for a row, and returns it together with any further ones that were read with it.
-    pub(super) fn next_batch(&mut self) -> Result<Vec<Bytes>, String> {
+    ///
+    /// # Errors
+    ///
+    /// If the input cannot be read, is not text, or has a row that is too large or never ends.
+    pub fn next_batch(&mut self) -> Result<Vec<Bytes>, String> {
         while self.ready.is_empty() && !self.has_ended {
             self.read()?;
         }
@@ -99,8 +117,8 @@ impl Rows {
     fn add(&mut self, piece: &[u8], ends_line: bool) -> Result<(), String> {
         self.partial.extend_from_slice(piece);
         let length = without_line_end(&self.partial).len();
-        if length > MAX_MESSAGE_BYTES {
-            return Err(format!("a line is larger than {MAX_MESSAGE_BYTES} bytes (line {})", self.line));
+        if length > self.max_row_bytes {
+            return Err(format!("a line is larger than {} bytes (line {})", self.max_row_bytes, self.line));
         }
 
         let is_csv = self.format == Format::Csv;
@@ -115,7 +133,7 @@ impl Rows {
         if may_be_csv && row.contains(&b'"') && !self.ends_record(&row) {
             self.has_warned = true;
             let advice = "if the input is CSV, --csv keeps its rows whole";
-            output::note(format_args!("warning: line {} ends within quotes; {advice}", self.line));
+            (self.warn)(format_args!("warning: line {} ends within quotes; {advice}", self.line));
         }
 
         self.line += row.iter().filter(|byte| **byte == b'\n').count();

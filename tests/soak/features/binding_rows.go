@@ -1,0 +1,112 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"path/filepath"
+	"sync"
+
+	"kubemq-tests/soak/harness"
+)
+
+var (
+	postgres = sync.OnceValue(func() *harness.Postgres { return harness.StartPostgres(filepath.Join(*services, "postgres")) })
+	redis    = sync.OnceValue(func() *harness.Redis { return harness.StartRedis(filepath.Join(*services, "redis")) })
+)
+
+func endpoint(kind string, properties object) object {
+	return object{"kind": kind, "properties": properties}
+}
+
+func (t *trial) queue() object {
+	return endpoint("kubemq.queue", object{"channel": t.channel})
+}
+
+// bind creates a binding, and returns a function that deletes it.
+func (t *trial) bind(source, target object) func() {
+	path := "/bindings/" + t.channel
+	t.api("PUT", path, object{"spec": object{"source": source, "target": target}})
+
+	return func() { t.api("DELETE", path, object{}) }
+}
+
+// measureTarget measures a binding that empties a full queue.
+func (t *trial) measureTarget(target object) {
+	t.fill(t.channel, nil)
+
+	var unbind func()
+	t.measure(func() {
+		unbind = t.bind(t.queue(), target)
+		t.waitForLength(t.channel, 0)
+	})
+	unbind()
+}
+
+func toPostgresTable(t *trial) {
+	toPostgres(t, object{"table": "arrivals", "key": "id"})
+}
+
+func toPostgresStatement(t *trial) {
+	toPostgres(t, object{"statement": "INSERT INTO arrivals VALUES (:body.id, :body.text)"})
+}
+
+func toPostgres(t *trial, properties object) {
+	harness.Must(postgres().Query("CREATE UNLOGGED TABLE arrivals (id bigint PRIMARY KEY, text text)"))
+	properties["connection"] = postgres().URL
+	t.measureTarget(endpoint("stores.postgres", properties))
+
+	const bodies = `SELECT format('{"id":%9s,"text":"%s"}', id, text) FROM arrivals; DROP TABLE arrivals`
+	t.arriveLines([]byte(harness.Must(postgres().Query(bodies))))
+}
+
+func fromPostgres(t *trial) {
+	const create = "CREATE UNLOGGED TABLE outbox (id bigserial PRIMARY KEY, body text); COPY outbox (body) FROM '%s'; ANALYZE outbox"
+	harness.Must(postgres().Query(fmt.Sprintf(create, t.writeLines())))
+	source := endpoint("stores.postgres", object{"connection": postgres().URL, "table": "outbox", "body_column": "body"})
+	t.run("channels", "create", "--type", "queues", t.channel)
+
+	var unbind func()
+	t.measure(func() {
+		unbind = t.bind(source, t.queue())
+		t.waitForLength(t.channel, len(t.bodies))
+	})
+	unbind()
+
+	t.drain(t.channel)
+	harness.Must(postgres().Query("DROP TABLE outbox"))
+}
+
+func toRedis(t *trial) {
+	t.measureTarget(endpoint("cache.redis", object{"url": redis().URL, "key": "{body.id}"}))
+
+	const takeAll = "local all = {} for i, key in ipairs(redis.call('KEYS', '*')) do all[i] = redis.call('GETDEL', key) end return all"
+	t.arriveLines([]byte(harness.Must(redis().Query("EVAL", takeAll, "0"))))
+}
+
+func toHTTP(t *trial) {
+	service := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, request *http.Request) {
+		t.arrive(harness.Must(io.ReadAll(request.Body)))
+	}))
+	defer service.Close()
+
+	t.measureTarget(endpoint("http", object{"url": service.URL}))
+}
+
+func fromHTTP(t *trial) {
+	// Every node runs the source, and only one can have this port.
+	address := harness.Address(harness.ReservePort())
+	defer t.bind(endpoint("http", object{"listen": address, "methods": "post", "path": "/"}), t.queue())()
+	waitUntil("the source", func() bool {
+		connection, err := net.Dial("tcp", address)
+		return err == nil && connection.Close() == nil
+	})
+
+	t.measure(func() {
+		t.eachMessage(func(body []byte) { t.exchange("POST", "http://"+address, "", body) })
+	})
+
+	t.drain(t.channel)
+}
