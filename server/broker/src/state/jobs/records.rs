@@ -6,7 +6,6 @@ use crate::channel::Channel;
 use crate::codec::{put_number, take_number, take_word};
 use crate::jobs::{KeyState, Lease};
 use crate::operation::{put_key, take_key};
-use crate::options::QueueKey;
 use crate::state::records::{Records, put_numbers};
 
 pub(crate) const QUEUE_KEYS: u8 = 64;
@@ -18,7 +17,7 @@ pub(crate) fn of_channel(channel: &Channel) -> Records {
     let jobs = &channel.jobs;
     let mut records = Records::default();
 
-    for (key, KeyState { messages, wait_end }) in jobs.keys_from(QueueKey::default()) {
+    for (key, KeyState { messages, wait_end }) in jobs.sorted_keys() {
         let out = records.item(QUEUE_KEYS);
         put_key(out, key);
         put_numbers(out, [messages, wait_end]);
@@ -29,9 +28,9 @@ pub(crate) fn of_channel(channel: &Channel) -> Records {
     if jobs.queue_wait_end() > 0 {
         put_number(records.record(QUEUE_WAIT), jobs.queue_wait_end());
     }
-    for (sequence, Lease { token, began, until }) in jobs.leases(0, u64::MAX) {
+    for (sequence, Lease { token, began, until, duration_ms }) in jobs.leases(0, u64::MAX) {
         let out = records.item(LEASES);
-        put_numbers(out, [sequence, began, until]);
+        put_numbers(out, [sequence, began, until, duration_ms]);
         out.put_u64_le(token);
     }
 
@@ -62,7 +61,8 @@ fn read_of_message(tag: u8, record: &mut Bytes, channel: &mut Channel) -> Option
         channel.jobs.postpone_message(sequence, time);
     } else {
         let until = take_number(record).ok()?;
-        channel.jobs.set_lease(sequence, Lease { token: take_word(record).ok()?, began: time, until });
+        let duration_ms = take_number(record).ok()?;
+        channel.jobs.set_lease(sequence, Lease { token: take_word(record).ok()?, began: time, until, duration_ms });
     }
     Some(())
 }
