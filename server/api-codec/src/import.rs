@@ -7,7 +7,6 @@ use kubemq_formats::{Enqueue, Message};
 use kubemq_gateway::Error;
 use kubemq_proto::kafka::placement;
 use kubemq_proto::validate::{is_deliverable, may_be_empty};
-use serde_json::value::RawValue;
 
 use crate::fields::{BodyError, broker_body, broker_partition, broker_policy};
 use crate::time;
@@ -52,9 +51,9 @@ pub struct Importer {
 impl Importer {
     /// Parses and converts a line. Returns `None` unless it has only the fields and types that an export writes.
     #[must_use]
-    pub fn read_exported(&self, line: &RawValue) -> Option<Result<Enqueue, ImportError>> {
+    pub fn read_exported(&self, line: &str) -> Option<Result<Enqueue, ImportError>> {
         // serde would also take the fields from an array.
-        let object = Some(line.get()).filter(|text| text.starts_with('{'))?;
+        let object = Some(line).filter(|text| text.starts_with('{'))?;
 
         serde_json::from_str(object).ok().map(|line| self.convert(line))
     }

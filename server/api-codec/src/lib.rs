@@ -7,4 +7,5 @@
 pub mod export;
 pub mod fields;
 pub mod import;
+pub mod lines;
 pub mod time;

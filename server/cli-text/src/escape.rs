@@ -8,6 +8,12 @@ use std::borrow::Cow;
 /// Escapes text that may span lines. Line feeds and tabs stay.
 #[must_use]
 pub fn lines(text: &str) -> Cow<'_, str> {
+    // A loop without an early exit is vectorized.
+    let is_plain = |byte| matches!(byte, b' '..=b'~' | b'\n');
+    if text.bytes().fold(true, |all, byte| all & is_plain(byte)) {
+        return text.into();
+    }
+
     escape(text, |character| !matches!(character, '\n' | '\t') && is_control(character))
 }
 

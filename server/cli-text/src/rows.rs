@@ -7,6 +7,7 @@ use std::io::Read;
 use bytes::Bytes;
 use csv_core::ReadRecordResult;
 use kubemq_schema::text::{Decoder, Encoding};
+use memchr::{memchr_iter, memchr2_iter};
 
 /// Max number of messages in one request.
 pub const MAX_BATCH_MESSAGES: usize = 1000;
@@ -98,10 +99,14 @@ impl Rows {
             Format::Csv | Format::Lines => self.decoder.decode(bytes, self.has_ended)?.into_bytes(),
         };
 
-        let is_csv = self.format == Format::Csv;
-        let is_line_end = |byte: &u8| *byte == b'\n' || is_csv && *byte == b'\r';
-        for piece in text.split_inclusive(is_line_end) {
-            self.add(piece, piece.last().is_some_and(is_line_end))?;
+        let other_end = if self.format == Format::Csv { b'\r' } else { b'\n' };
+        let mut start = 0;
+        for end in memchr2_iter(b'\n', other_end, &text) {
+            self.add(&text[start..=end], true)?;
+            start = end + 1;
+        }
+        if start < text.len() {
+            self.add(&text[start..], false)?;
         }
 
         if self.has_ended {
@@ -136,7 +141,7 @@ impl Rows {
             (self.warn)(format_args!("warning: line {} ends within quotes; {advice}", self.line));
         }
 
-        self.line += row.iter().filter(|byte| **byte == b'\n').count();
+        self.line += memchr_iter(b'\n', &row).count();
         row.truncate(length);
         if !is_blank {
             self.ready.push_back(row.into());

@@ -62,7 +62,7 @@ type Observation = Result<(String, String), Failure>;
 impl Attach {
     /// Prints the traffic on channels of `kind` until the message limit is reached, or forever if there is none.
     pub(super) async fn run(&self, kind: Kind, session: &Session) -> Result<CommandOutcome, Failure> {
-        let Session { client, connection, runtime } = session;
+        let Session { client, connection, runtime, .. } = session;
         let (client, runtime, client_id) = (client.clone(), runtime.clone(), connection.client_id());
         let watcher = Watcher { kind, client, runtime, client_id };
         let mut observations = watcher.watch_each(&self.channels).await?;

@@ -19,7 +19,7 @@ pub(super) fn text(format: Format, view: &impl Serialize, body: &[u8]) -> serde_
         Format::Table => {
             let view = output::indented(view)?;
             let body = without_carriage_returns(&body);
-            format!("{},\n    \"{name}\": {body}\n}}", view.trim_end_matches("\n}"))
+            format!("{},\n    \"{name}\": {body}\n}}", view.strip_suffix("\n}").unwrap_or(&view))
         }
         Format::Json => {
             let view = serde_json::to_string(view)?;

@@ -1,5 +1,9 @@
 package main
 
+func apiPing(t *trial) {
+	t.measureGets(t.URL(t.HTTPPort, "/health"), t.AdminToken)
+}
+
 func apiSend(t *trial) {
 	t.measure(func() {
 		t.eachMessage(func(body []byte) {

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"path/filepath"
 	"sync"
 
@@ -16,6 +17,12 @@ var (
 	postgres = sync.OnceValue(func() *harness.Postgres { return harness.StartPostgres(filepath.Join(*services, "postgres")) })
 	redis    = sync.OnceValue(func() *harness.Redis { return harness.StartRedis(filepath.Join(*services, "redis")) })
 )
+
+// secret stores a value that the API accepts only as a reference, and returns the reference.
+func secret(name, value string) string {
+	harness.Check(os.WriteFile(file(name+".secret"), []byte(value), 0o600))
+	return "secret:" + name + ".secret"
+}
 
 func endpoint(kind string, properties object) object {
 	return object{"kind": kind, "properties": properties}
@@ -55,7 +62,7 @@ func toPostgresStatement(t *trial) {
 
 func toPostgres(t *trial, properties object) {
 	harness.Must(postgres().Query("CREATE UNLOGGED TABLE arrivals (id bigint PRIMARY KEY, text text)"))
-	properties["connection"] = postgres().URL
+	properties["connection"] = secret("postgres", postgres().URL)
 	t.measureTarget(endpoint("stores.postgres", properties))
 
 	const bodies = `SELECT format('{"id":%9s,"text":"%s"}', id, text) FROM arrivals; DROP TABLE arrivals`
@@ -65,7 +72,7 @@ func toPostgres(t *trial, properties object) {
 func fromPostgres(t *trial) {
 	const create = "CREATE UNLOGGED TABLE outbox (id bigserial PRIMARY KEY, body text); COPY outbox (body) FROM '%s'; ANALYZE outbox"
 	harness.Must(postgres().Query(fmt.Sprintf(create, t.writeLines())))
-	source := endpoint("stores.postgres", object{"connection": postgres().URL, "table": "outbox", "body_column": "body"})
+	source := endpoint("stores.postgres", object{"connection": secret("postgres", postgres().URL), "table": "outbox", "body_column": "body"})
 	t.run("channels", "create", "--type", "queues", t.channel)
 
 	var unbind func()
@@ -88,7 +95,9 @@ func toRedis(t *trial) {
 
 func toHTTP(t *trial) {
 	service := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, request *http.Request) {
-		t.arrive(harness.Must(io.ReadAll(request.Body)))
+		if request.Method == http.MethodPost {
+			t.arrive(harness.Must(io.ReadAll(request.Body)))
+		}
 	}))
 	defer service.Close()
 

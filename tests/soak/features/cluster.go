@@ -33,8 +33,8 @@ type cluster struct {
 	nodes harness.Cluster
 	// Clients connect to this node, which was the leader when the cluster started.
 	*node
-	// These are empty on a plain node.
-	userToken, adminToken string
+	// It is empty on a plain node.
+	userToken string
 
 	connection *grpc.ClientConn
 	web        *http.Client
@@ -49,16 +49,18 @@ func newNode(name string, isSecured bool) *node {
 	n := &node{restPort: harness.ReservePort(), amqpPort: harness.ReservePort()}
 	settings := []string{
 		"rest.enable=true", fmt.Sprint("rest.port=", n.restPort), "amqp.enable=true", fmt.Sprint("amqp.port=", n.amqpPort),
+		"connectors.secretsDir=" + harness.Directory,
 	}
 	if isSecured {
 		settings = append(settings, "security.cert.filename=tls/server.pem", "security.key.filename=tls/server.key",
-			"authentication.enable=true", "authentication.users=true", "authentication.adminPassword="+password,
-			"cluster.secret="+clusterSecret)
+			"authentication.enable=true", "authentication.users=true", "AUTHENTICATION_ADMIN_PASSWORD="+password,
+			"CLUSTER_SECRET="+clusterSecret)
 	}
 
 	n.Node = harness.NewNode(name, memoryLimit, settings...)
 	if isSecured {
 		n.TLS = trust(n.Node)
+		n.AdminToken = "admin:" + password
 	}
 	return n
 }
@@ -109,7 +111,6 @@ func (c *cluster) reconnect() {
 }
 
 func (c *cluster) addUser() {
-	c.adminToken = "admin:" + password
 	c.userToken = user + ":" + password
 
 	c.run("users", "create", user, "--password", password)
@@ -140,7 +141,7 @@ func (c *cluster) cpuTime() (used time.Duration) {
 func (c *cluster) run(arguments ...string) time.Duration {
 	arguments = append(arguments, "--address", harness.Address(c.GRPCPort), "--management", harness.Address(c.HTTPPort))
 	if c.TLS != nil {
-		arguments = append(arguments, "--ca", "tls/ca.pem", "--token", c.adminToken)
+		arguments = append(arguments, "--ca", "tls/ca.pem", "--token", c.AdminToken)
 	}
 
 	return runProgram(c.Node, arguments...)

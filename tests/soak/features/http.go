@@ -48,6 +48,16 @@ func (t *trial) exchange(method, url, token string, body []byte) []byte {
 	return text
 }
 
+// measureGets measures requests that carry no message. Each successful one counts as an arrival.
+func (t *trial) measureGets(url, token string) {
+	t.measure(func() {
+		t.eachMessage(func(body []byte) {
+			t.exchange("GET", url, token, nil)
+			t.arrive(body)
+		})
+	})
+}
+
 // rest posts to the REST port.
 func (t *trial) rest(path string, body any) []byte {
 	return t.exchange("POST", t.URL(t.restPort, path), t.userToken, encode(body))
@@ -55,7 +65,7 @@ func (t *trial) rest(path string, body any) []byte {
 
 // api calls the management API.
 func (t *trial) api(method, path string, body object) []byte {
-	return t.exchange(method, t.URL(t.HTTPPort, "/api/v1"+path), t.adminToken, encode(body))
+	return t.exchange(method, t.URL(t.HTTPPort, "/api/v1"+path), t.AdminToken, encode(body))
 }
 
 // webSocket opens a WebSocket, which is closed when the trial ends.

@@ -32,12 +32,7 @@ func restQueues(t *trial) {
 }
 
 func restPing(t *trial) {
-	t.measure(func() {
-		t.eachMessage(func(body []byte) {
-			t.exchange("GET", t.URL(t.restPort, "/ping"), t.userToken, nil)
-			t.arrive(body)
-		})
-	})
+	t.measureGets(t.URL(t.restPort, "/ping"), t.userToken)
 }
 
 func restSend(t *trial) {

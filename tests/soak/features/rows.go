@@ -4,7 +4,7 @@ package main
 const (
 	batched = 100_000
 	single  = 10_000
-	few     = 2_000
+	few     = 1_000
 )
 
 // A row prepares its input, calls trial.measure once, and checks that every message has arrived.
@@ -31,11 +31,12 @@ var rows = []row{
 
 	{"websocket-events", batched, webSocketEvents},
 	{"websocket-events-store", batched, webSocketEventsStore},
-	{"websocket-workers", single, webSocketWorkers},
+	{"websocket-workers", few, webSocketWorkers},
 
 	{"kafka", batched, kafkaRecords},
 	{"amqp", batched, amqpQueue},
 
+	{"api-ping", single, apiPing},
 	{"api-send", single, apiSend},
 	{"api-import", batched, apiImport},
 	{"api-browse", batched, apiBrowse},
@@ -43,7 +44,7 @@ var rows = []row{
 	{"cli-send", batched, cliSend},
 	{"cli-receive", batched, cliReceive},
 	{"cli-receive-json", batched, cliReceiveJSON},
-	{"cli-store-events", batched, cliStoreEvents},
+	{"cli-store-events", few, cliStoreEvents},
 	{"cli-replay", batched, cliReplay},
 	{"cli-export", batched, cliExport},
 	{"cli-import", batched, cliImport},

@@ -1,8 +1,6 @@
 package main
 
 import (
-	"errors"
-
 	pb "github.com/kubemq-io/protobuf/go"
 
 	"kubemq-tests/soak/harness"
@@ -51,49 +49,36 @@ func publishByWebSocket(t *trial, isStored bool) {
 	})
 }
 
+// The protocol closes the socket after each message.
 func webSocketWorkers(t *trial) {
 	t.fill(t.channel, nil)
-	var workers []func() error
-	for range clients {
-		workers = append(workers, newWebSocketWorker(t))
-	}
 
 	t.measure(func() {
-		for _, work := range workers {
-			t.repeat(work)
-		}
-		t.waitForAll()
+		t.eachMessage(func([]byte) { t.during(workByWebSocket) })
 	})
 
 	t.waitForLength(t.channel, 0)
 }
 
-// newWebSocketWorker connects, and returns a function that receives and acknowledges one message.
-func newWebSocketWorker(t *trial) func() error {
+// workByWebSocket receives and acknowledges one message.
+func workByWebSocket(t *trial) {
 	socket := t.webSocket("/queue/stream")
-	call := func(kind pb.StreamRequestType, sequence uint64) (received, error) {
-		request := &pb.StreamQueueMessagesRequest{
+	call := func(kind pb.StreamRequestType, sequence uint64) received {
+		harness.Check(socket.WriteJSON(&pb.StreamQueueMessagesRequest{
 			StreamRequestTypeData: kind, ClientID: user, Channel: t.channel, VisibilitySeconds: 60, WaitTimeSeconds: 60,
 			RefSequence: sequence,
-		}
+		}))
+
 		var response struct {
 			Message received
 			Error   string
 		}
-
-		err := errors.Join(socket.WriteJSON(request), socket.ReadJSON(&response))
+		harness.Check(socket.ReadJSON(&response))
 		require(response.Error == "", response.Error)
-		return response.Message, err
+		return response.Message
 	}
 
-	return func() error {
-		message, err := call(pb.StreamRequestType_ReceiveMessage, 0)
-		if err != nil {
-			return err
-		}
-
-		_, err = call(pb.StreamRequestType_AckMessage, message.Attributes.Sequence)
-		t.arrive(message.Body)
-		return err
-	}
+	message := call(pb.StreamRequestType_ReceiveMessage, 0)
+	call(pb.StreamRequestType_AckMessage, message.Attributes.Sequence)
+	t.arrive(message.Body)
 }

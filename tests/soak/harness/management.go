@@ -31,6 +31,10 @@ func (n *Node) Request(method, path string, to io.Writer) error {
 
 	request := Must(http.NewRequestWithContext(ctx, method, n.URL(n.HTTPPort, path), nil))
 	request.Header.Set("Content-Type", "application/json")
+	if n.AdminToken != "" {
+		request.Header.Set("Authorization", "Bearer "+n.AdminToken)
+	}
+
 	response, err := web(n.TLS).Do(request)
 	if err != nil {
 		return fmt.Errorf("node %s: %w", n.Name, err)

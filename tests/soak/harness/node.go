@@ -7,10 +7,10 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
+	"unicode"
 )
 
 // Host is the only address that nodes listen on.
@@ -32,8 +32,9 @@ type Node struct {
 	Bindings string
 	// Program is the absolute path of the kubemq that it runs from its next start, and that its commands use.
 	Program string
-	// TLS is what Request needs to call a node that has a certificate.
-	TLS *tls.Config
+	// Request needs these to call a node that has a certificate, and one that has authentication.
+	TLS        *tls.Config
+	AdminToken string
 
 	peerPort       int
 	settings       []string
@@ -48,7 +49,7 @@ type process struct {
 	exited       chan struct{}
 }
 
-// NewNode prepares a node. Each setting is KEY=VALUE, or KUBEMQ_NAME=VALUE for an environment variable.
+// NewNode prepares a node. Each setting is key=VALUE, or NAME=VALUE in capitals for an environment variable.
 func NewNode(name string, memoryLimit int64, settings ...string) *Node {
 	node := &Node{
 		Name:        name,
@@ -117,7 +118,7 @@ func (n *Node) arguments() []string {
 }
 
 func isVariable(setting string) bool {
-	return strings.HasPrefix(setting, "KUBEMQ_")
+	return unicode.IsUpper(rune(setting[0]))
 }
 
 // Start starts the process, without waiting until it is ready. The run fails if it exits by itself.

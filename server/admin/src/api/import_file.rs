@@ -5,15 +5,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kubemq_api::{DryRunQuery, FilePart, FilePartResult, NextFilePart, RejectedLines};
 use kubemq_api_codec::import::Importer;
+use kubemq_api_codec::lines::{Batch, Cursor, Line, Part};
 use kubemq_formats::Enqueue;
 use kubemq_gateway::Error;
-use kubemq_management::import::lines::{Batch, Cursor, Part};
 use kubemq_management::import::{self, Imported};
-use serde_json::value::RawValue;
 
 use super::extract::{ChannelPath, Json, Path, Query, parse_json};
 use super::routes::{Routes, routes};
-use super::transfer::{importer, read_line};
+use super::transfer::{import_problem, importer, read_line};
 use super::uploads::check_values;
 use super::{Call, Problem};
 use crate::describe::broker_kind;
@@ -77,12 +76,16 @@ fn read(importer: &Importer, body: &[u8]) -> Result<(Batch, Vec<Enqueue>), Probl
 
     let part = Part { bytes: &bytes, cursor, is_last, first_line: from_line };
     let max_line_bytes = importer.max_message_bytes.saturating_mul(2).saturating_add(LINE_OVERHEAD_BYTES);
-    let batch = part.read(max_line_bytes).map_err(|error| Problem::invalid("", error.to_string()))?;
+    let mut batch = part.read(importer, max_line_bytes).map_err(|error| Problem::invalid("", error.to_string()))?;
 
-    let read = |line: &RawValue| check_values(line.get().as_bytes()).and_then(|()| read_line(importer, line));
-    let lines = batch.numbers.iter().zip(&batch.messages);
-    let messages = lines.map(|(number, line)| read(line).map_err(|problem| at_line(*number, &problem)));
-    let messages = messages.collect::<Result<_, _>>()?;
+    let mut messages = Vec::with_capacity(batch.numbers.len());
+    for (index, line) in batch.messages.drain(..).enumerate() {
+        let message = match line {
+            Line::Exported(message) => message.map_err(import_problem),
+            Line::Other(line) => check_values(line.get().as_bytes()).and_then(|()| read_line(importer, &line)),
+        };
+        messages.push(message.map_err(|problem| at_line(batch.numbers[index], &problem))?);
+    }
     Ok((batch, messages))
 }
 

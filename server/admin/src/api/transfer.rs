@@ -161,17 +161,21 @@ fn read_all(importer: &Importer, body: &[u8]) -> Result<Vec<Enqueue>, Problem> {
 
 /// Turns a line into a message to send.
 pub(super) fn read_line(importer: &Importer, line: &RawValue) -> Result<Enqueue, Problem> {
-    let message = match importer.read_exported(line) {
+    let message = match importer.read_exported(line.get()) {
         Some(message) => message,
         None => importer.convert(parse_edited(line)?),
     };
 
-    message.map_err(|error| match error {
+    message.map_err(import_problem)
+}
+
+pub(super) fn import_problem(error: ImportError) -> Problem {
+    match error {
         ImportError::Body(error) => error.into(),
         ImportError::Empty => Problem::invalid("/body", format!("{error}; {OWN_JSON_ADVICE}")),
         ImportError::TooLarge => Error::MessageTooLarge.into(),
         ImportError::InvalidDueTime => Problem::invalid("/dueAt", error.to_string()),
-    })
+    }
 }
 
 /// Parses an edited or a browsed message, and tells apart the other forms in which this program prints messages.
@@ -264,6 +268,12 @@ mod tests {
         let importer = importer();
         assert!(read_all(&importer, br#"{"messages": [{"body": "", "tags": {"kafka.tombstone": "true"}}]}"#).is_ok());
         assert!(read_all(&importer, br#"{"messages": [{"body": "", "tags": {"region": "eu"}}]}"#).is_err());
+    }
+
+    #[test]
+    fn an_array_is_not_read_as_the_fields_of_a_message() {
+        let error = read_all(&importer(), br#"{"messages": [["order-17"]]}"#).unwrap_err();
+        assert!(error.detail().contains("is not a message"), "{error:?}");
     }
 
     #[test]

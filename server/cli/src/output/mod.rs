@@ -76,7 +76,8 @@ pub fn finish(result: Result<CommandOutcome, Failure>) -> ExitCode {
 ///
 /// Fails if writing to standard output fails.
 pub fn line(text: impl fmt::Display) -> io::Result<()> {
-    writeln!(io::stdout().lock(), "{}", escape::lines(&text.to_string()))
+    // With its line feed, the text takes a single system call.
+    io::stdout().lock().write_all(escape::lines(&format!("{text}\n")).as_bytes())
 }
 
 /// Prints `value` as one line of JSON.

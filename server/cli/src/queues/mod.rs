@@ -36,10 +36,10 @@ use super::duplicates::await_sent;
 use super::exchanges::Declaration;
 use super::export::Export;
 use super::import::Import;
-use super::output::{self, CommandOutcome, Failure};
+use super::output::{self, CommandOutcome, Failure, Format};
 use super::queue_json::{MessageView, ResultView};
 use super::session::{self, SentCount, Session};
-use super::{channels, management};
+use super::{channels, management, message_json};
 use crate::flags::integer;
 use crate::hints;
 
@@ -229,10 +229,22 @@ impl GrpcCommand {
 }
 
 impl Session {
-    fn show(&self, message: &proto::QueueMessage, raw: bool) -> io::Result<()> {
+    fn view<'a>(&self, message: &'a proto::QueueMessage) -> MessageView<'a> {
         let view = MessageView::new(message);
-        let view = if self.is_interactive() { view.for_terminal() } else { view };
-        self.print(raw, &view, &message.body)
+        if self.is_interactive() { view.for_terminal() } else { view }
+    }
+
+    fn show(&self, message: &proto::QueueMessage, raw: bool) -> io::Result<()> {
+        self.print(raw, &self.view(message), &message.body)
+    }
+
+    fn show_sent(&self, message: &proto::QueueMessage, result: &ResultView<'_>) -> io::Result<()> {
+        if !self.is_table_output() {
+            return output::json(result);
+        }
+
+        let message = message_json::text(Format::Table, &self.view(message), &message.body)?;
+        output::line(format_args!("Sending Queue Message:\n{message}\nResponse:\n{}", output::indented(result)?))
     }
 
     fn consumer(&self, channel: &str) -> Consumer {
@@ -271,12 +283,7 @@ impl SendMessage {
                 if !result.is_error && !sent.add() && !duplicates.contains(index) {
                     continue;
                 }
-                if session.is_table_output() {
-                    output::line("Sending Queue Message:")?;
-                    session.show(message, false)?;
-                    output::line("Response:")?;
-                }
-                output::show(session.connection.output, &ResultView::new(result, duplicates.contains(index)))?;
+                session.show_sent(message, &ResultView::new(result, duplicates.contains(index)))?;
                 check_error(result.is_error, &result.error)?;
             }
         }

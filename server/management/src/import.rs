@@ -1,7 +1,5 @@
 //! Sends exported messages to a channel. They arrive like any others: the channel's rules and limits apply.
 
-pub mod lines;
-
 use kubemq_broker::Kind;
 use kubemq_formats::Enqueue;
 use kubemq_gateway::{Error, Session, validate};

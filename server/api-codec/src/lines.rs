@@ -5,11 +5,13 @@
 
 use std::fmt;
 
+use kubemq_formats::Enqueue;
+use kubemq_management::import::MAX_IMPORTED_MESSAGES;
 use kubemq_schema::json;
 use kubemq_schema::text::{Decoder, Encoding, TextError, UTF_8};
 use serde_json::value::RawValue;
 
-use super::MAX_IMPORTED_MESSAGES;
+use crate::import::{ImportError, Importer};
 
 /// A batch ends with the line that takes it to this size.
 const BATCH_BYTES: usize = 1 << 20;
@@ -56,13 +58,23 @@ pub enum LineError {
     TooLong(u64),
 }
 
+/// A line that is a JSON object.
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly every line is of the large kind")]
+pub enum Line {
+    /// It has the form that an export writes, and is already converted.
+    Exported(Result<Enqueue, ImportError>),
+    /// It has another form, or is so long that its values must be counted before it is parsed.
+    Other(Box<RawValue>),
+}
+
 /// The messages at the start of a part.
 #[derive(Debug)]
-pub struct Batch {
+pub struct Batch<T = Line> {
     /// The line of each message.
     pub numbers: Vec<u64>,
     /// The messages.
-    pub messages: Vec<Box<RawValue>>,
+    pub messages: Vec<T>,
     /// How many bytes of the part were read. The next part starts after them.
     pub consumed: usize,
     /// Where that is.
@@ -94,14 +106,21 @@ impl Part<'_> {
     /// # Errors
     ///
     /// If a line is not text, is no JSON object, or is longer than `max_line_bytes`. The error names the line.
-    pub fn read(self, max_line_bytes: usize) -> Result<Batch, LineError> {
+    pub fn read(self, importer: &Importer, max_line_bytes: usize) -> Result<Batch, LineError> {
+        self.split(max_line_bytes, |line| {
+            let exported = (line.len() <= BATCH_BYTES).then(|| importer.read_exported(line)).flatten();
+            exported.map_or_else(|| parse(line).map(Line::Other), |message| Ok(Line::Exported(message)))
+        })
+    }
+
+    fn split<T>(self, max_line_bytes: usize, parse: impl Fn(&str) -> Result<T, String>) -> Result<Batch<T>, LineError> {
         let encoding = Encoding::for_bom(self.bytes).map_or(UTF_8, |(encoding, _)| encoding);
         let mut cursor = self.cursor.unwrap_or(Cursor { encoding, line: 1 });
         let text = Decoder::at(cursor.encoding, cursor.line).decode(self.bytes, self.is_last)?;
 
         let mut lines = text.split_inclusive('\n').filter(|line| self.is_last || line.ends_with('\n'));
-        let mut numbers = Vec::new();
-        let mut messages = Vec::new();
+        let mut numbers = Vec::with_capacity(MAX_IMPORTED_MESSAGES);
+        let mut messages = Vec::with_capacity(MAX_IMPORTED_MESSAGES);
         let mut consumed = 0;
 
         while messages.len() < MAX_IMPORTED_MESSAGES && consumed < BATCH_BYTES {
@@ -148,6 +167,8 @@ fn parse(line: &str) -> Result<Box<RawValue>, String> {
 mod tests {
     use super::*;
 
+    type Batch = super::Batch<Box<RawValue>>;
+
     /// Reads a file as a client does, beginning with a part of `size` bytes.
     fn batches(mut file: &[u8], first_line: u64, mut size: usize) -> Result<Vec<Batch>, String> {
         let mut all: Vec<Batch> = Vec::new();
@@ -155,7 +176,7 @@ mod tests {
             let bytes = &file[..size.min(file.len())];
             let cursor = all.last().map(|batch| batch.cursor);
             let part = Part { bytes, cursor, is_last: bytes.len() == file.len(), first_line };
-            let batch = part.read(3 * BATCH_BYTES).map_err(|error| error.to_string())?;
+            let batch = part.split(3 * BATCH_BYTES, parse).map_err(|error| error.to_string())?;
             let next_bytes = batch.next_bytes;
 
             file = &file[batch.consumed..];
