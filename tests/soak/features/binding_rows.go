@@ -32,24 +32,28 @@ func (t *trial) queue() object {
 	return endpoint("kubemq.queue", object{"channel": t.channel})
 }
 
-// bind creates a binding, and returns a function that deletes it.
+// bind creates a binding and waits until it runs. It returns a function that deletes it.
 func (t *trial) bind(source, target object) func() {
+	type binding struct{ Status struct{ State string } }
+
 	path := "/bindings/" + t.channel
 	t.api("PUT", path, object{"spec": object{"source": source, "target": target}})
+	waitUntil("the binding", func() bool { return decode[binding](t.api("GET", path, object{})).Status.State == "running" })
 
 	return func() { t.api("DELETE", path, object{}) }
 }
 
 // measureTarget measures a binding that empties a full queue.
 func (t *trial) measureTarget(target object) {
+	path := "/channels/queues/" + t.channel
 	t.fill(t.channel, nil)
+	t.api("POST", path+"/pause", object{})
+	defer t.bind(t.queue(), target)()
 
-	var unbind func()
 	t.measure(func() {
-		unbind = t.bind(t.queue(), target)
+		t.api("POST", path+"/resume", object{})
 		t.waitForLength(t.channel, 0)
 	})
-	unbind()
 }
 
 func toPostgresTable(t *trial) {
@@ -70,20 +74,19 @@ func toPostgres(t *trial, properties object) {
 }
 
 func fromPostgres(t *trial) {
-	const create = "CREATE UNLOGGED TABLE outbox (id bigserial PRIMARY KEY, body text); COPY outbox (body) FROM '%s'; ANALYZE outbox"
-	harness.Must(postgres().Query(fmt.Sprintf(create, t.writeLines())))
-	source := endpoint("stores.postgres", object{"connection": secret("postgres", postgres().URL), "table": "outbox", "body_column": "body"})
+	harness.Must(postgres().Query("DROP TABLE IF EXISTS outbox; CREATE UNLOGGED TABLE outbox (id bigserial PRIMARY KEY, body text)"))
 	t.run("channels", "create", "--type", "queues", t.channel)
+	insert := fmt.Sprintf("COPY outbox (body) FROM '%s'; ANALYZE outbox; NOTIFY outbox", t.writeLines())
 
-	var unbind func()
+	source := object{"connection": secret("postgres", postgres().URL), "table": "outbox", "body_column": "body", "notify_channel": "outbox"}
+	defer t.bind(endpoint("stores.postgres", source), t.queue())()
+
 	t.measure(func() {
-		unbind = t.bind(source, t.queue())
+		harness.Must(postgres().Query(insert))
 		t.waitForLength(t.channel, len(t.bodies))
 	})
-	unbind()
 
 	t.drain(t.channel)
-	harness.Must(postgres().Query("DROP TABLE outbox"))
 }
 
 func toRedis(t *trial) {
