@@ -2,14 +2,15 @@ package harness
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
+	"unicode"
 )
 
 // Host is the only address that nodes listen on.
@@ -23,6 +24,7 @@ type Node struct {
 	Data        string
 	GRPCPort    int
 	KafkaPort   int
+	HTTPPort    int
 	MemoryLimit int64
 	// Peers lists all nodes of its cluster, or none.
 	Peers Cluster
@@ -30,8 +32,10 @@ type Node struct {
 	Bindings string
 	// Program is the absolute path of the kubemq that it runs from its next start, and that its commands use.
 	Program string
+	// Request needs these to call a node that has a certificate, and one that has authentication.
+	TLS        *tls.Config
+	AdminToken string
 
-	httpPort       int
 	peerPort       int
 	settings       []string
 	mayExceedLimit atomic.Bool
@@ -45,15 +49,15 @@ type process struct {
 	exited       chan struct{}
 }
 
-// NewNode prepares a node. Each setting is KEY=VALUE, or KUBEMQ_NAME=VALUE for an environment variable.
+// NewNode prepares a node. Each setting is key=VALUE, or NAME=VALUE in capitals for an environment variable.
 func NewNode(name string, memoryLimit int64, settings ...string) *Node {
 	node := &Node{
 		Name:        name,
 		Data:        filepath.Join(Directory, name),
-		GRPCPort:    reservePort(),
-		KafkaPort:   reservePort(),
-		httpPort:    reservePort(),
-		peerPort:    reservePort(),
+		GRPCPort:    ReservePort(),
+		KafkaPort:   ReservePort(),
+		HTTPPort:    ReservePort(),
+		peerPort:    ReservePort(),
 		settings:    settings,
 		Program:     options.Program,
 		MemoryLimit: memoryLimit,
@@ -70,9 +74,9 @@ func (n *Node) Configure(settings ...string) {
 	n.settings = settings
 }
 
-// reservePort binds a socket that never listens. A node can bind the port too, but the kernel assigns it to no other
+// ReservePort binds a socket that never listens. A node can bind the port too, but the kernel assigns it to no other
 // process, even between restarts.
-func reservePort() int {
+func ReservePort() int {
 	socket := Must(syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0))
 	Check(syscall.SetsockoptInt(socket, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1))
 	Check(syscall.Bind(socket, &syscall.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}))
@@ -87,7 +91,7 @@ func Address(port int) string {
 func (n *Node) arguments() []string {
 	arguments := []string{
 		"server", "--name", n.Name, "--data", n.Data,
-		"--grpc-port", strconv.Itoa(n.GRPCPort), "--http-port", strconv.Itoa(n.httpPort),
+		"--grpc-port", strconv.Itoa(n.GRPCPort), "--http-port", strconv.Itoa(n.HTTPPort),
 	}
 	settings := []string{
 		"grpc.bindAddress=" + Host, "api.bindAddress=" + Host, "rest.enable=false",
@@ -114,7 +118,7 @@ func (n *Node) arguments() []string {
 }
 
 func isVariable(setting string) bool {
-	return strings.HasPrefix(setting, "KUBEMQ_")
+	return unicode.IsUpper(rune(setting[0]))
 }
 
 // Start starts the process, without waiting until it is ready. The run fails if it exits by itself.
@@ -122,7 +126,7 @@ func (n *Node) Start() {
 	log := Must(os.OpenFile(n.Data+".log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600))
 	defer log.Close()
 
-	command := n.newCommand(context.Background(), n.arguments())
+	command := n.NewCommand(context.Background(), n.arguments())
 	command.Stdout = log
 	command.Stderr = log
 

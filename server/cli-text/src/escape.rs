@@ -6,12 +6,20 @@
 use std::borrow::Cow;
 
 /// Escapes text that may span lines. Line feeds and tabs stay.
-pub(crate) fn lines(text: &str) -> Cow<'_, str> {
+#[must_use]
+pub fn lines(text: &str) -> Cow<'_, str> {
+    // A loop without an early exit is vectorized.
+    let is_plain = |byte| matches!(byte, b' '..=b'~' | b'\n');
+    if text.bytes().fold(true, |all, byte| all & is_plain(byte)) {
+        return text.into();
+    }
+
     escape(text, |character| !matches!(character, '\n' | '\t') && is_control(character))
 }
 
 /// Escapes text that must stay on one line, such as a cell of a table.
-pub(crate) fn one_line(text: &str) -> Cow<'_, str> {
+#[must_use]
+pub fn one_line(text: &str) -> Cow<'_, str> {
     escape(text, is_control)
 }
 
