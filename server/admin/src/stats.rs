@@ -5,8 +5,8 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
 use kubemq_broker::Kind;
-use kubemq_gateway::Error;
 use kubemq_gateway::channels::ChannelView;
+use kubemq_management::inventory::Inventory;
 use serde_json::{Value, json};
 
 use super::access;
@@ -16,11 +16,11 @@ use crate::shared::Shared;
 use crate::time;
 
 pub(super) async fn queues(call: Result<Call, Problem>) -> Response {
-    envelope(async { Ok(statistics(&call?, Kind::Queue).await?) }.await)
+    respond(call, Kind::Queue).await.unwrap_or_else(|problem| envelope(Err(problem)))
 }
 
 pub(super) async fn events_stores(call: Result<Call, Problem>) -> Response {
-    envelope(async { Ok(statistics(&call?, Kind::EventsStore).await?) }.await)
+    respond(call, Kind::EventsStore).await.unwrap_or_else(|problem| envelope(Err(problem)))
 }
 
 /// `kubemqctl … attach` prints this response. Its traffic viewer would need a tap in every send.
@@ -37,21 +37,31 @@ fn envelope(result: Result<Value, Problem>) -> Response {
     json_response(StatusCode::OK, &body)
 }
 
-async fn statistics(call: &Call, kind: Kind) -> Result<Value, Error> {
+async fn respond(call: Result<Call, Problem>, kind: Kind) -> Result<Response, Problem> {
+    let call = call?;
     let channels = call.session.channel_admin().channels("", kind, |_| true).await?;
     let inventory = call.management.reports.inventory(&call.session).await;
+    let now = call.now();
+
+    // The response has no pages, and encoding that many channels would hold a worker thread for seconds.
+    let encode = move || envelope(Ok(statistics(kind, &channels.stored, &inventory, now)));
+    let response = call.session.runtime().tasks.spawn_blocking("statistics", encode).await;
+    response.map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
+}
+
+fn statistics(kind: Kind, channels: &[ChannelView], inventory: &Inventory, now: u64) -> Value {
     let consumers = |name: &str| inventory.consumers(kind, name);
-    let rows: Vec<Value> = channels.stored.iter().map(|channel| row(kind, channel, consumers(&channel.name))).collect();
+    let rows: Vec<Value> = channels.iter().map(|channel| row(kind, channel, consumers(&channel.name))).collect();
     let sum = |field: &str| rows.iter().filter_map(|row| row[field].as_u64()).sum::<u64>();
-    Ok(json!({
-        "now": time::format(call.now()),
+    json!({
+        "now": time::format(now),
         "total": rows.len(),
         "total_queues": rows.len(),
         "sent": sum("sent"),
         "waiting": sum("waiting"),
         "delivered": sum("delivered"),
         "queues": rows,
-    }))
+    })
 }
 
 fn row(kind: Kind, channel: &ChannelView, consumers: u64) -> Value {

@@ -163,9 +163,9 @@ impl Names {
         }
     }
 
-    /// The ids of all channels, in the order in which they were created.
-    pub(crate) fn ids(&self) -> impl Iterator<Item = ChannelId> {
-        self.ids.iter().copied()
+    /// The ids of the channels from `first` on, in the order in which they were created.
+    pub(crate) fn ids_from(&self, first: ChannelId) -> impl Iterator<Item = ChannelId> {
+        self.ids.range(first..).copied()
     }
 }
 

@@ -9,7 +9,6 @@ use crate::codec::{
 };
 use crate::limits::{MAX_QUOTA_NAME_BYTES, MAX_QUOTA_PATTERNS};
 use crate::name::Name;
-use crate::wildcard;
 
 /// The prefix of the documents that define quotas.
 pub const QUOTA_PREFIX: &str = "quotas/";
@@ -109,10 +108,6 @@ pub struct ChannelLimits {
 }
 
 impl ChannelLimits {
-    pub(crate) fn covers(&self, channel: &str) -> bool {
-        self.patterns.iter().any(|pattern| wildcard::matches(pattern.as_str(), channel))
-    }
-
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         put_number(out, self.patterns.len() as u64);
         for pattern in &self.patterns {

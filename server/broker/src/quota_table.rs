@@ -1,8 +1,11 @@
 //! All quotas with their usage. Each has a slot, and each channel knows the slots of its quotas, so that a send matches
 //! no patterns. Slots differ between nodes, so no outcome may depend on them.
 
+use std::sync::Arc;
+
 use crate::limits::MAX_QUOTAS;
 use crate::quota::{Quota, QuotaExceeded, QuotaName, QuotaUsage};
+use crate::wildcard::PatternIndex;
 
 const _: () = assert!(MAX_QUOTAS <= u128::BITS as usize, "each slot needs a bit");
 
@@ -57,21 +60,26 @@ pub(crate) struct Growth {
     pub(crate) added: QuotaUsage,
 }
 
-/// The quotas by slot. The last slot is never free.
+/// The quotas by slot, and by pattern.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct QuotaTable(Vec<Option<Quota>>);
+pub(crate) struct QuotaTable {
+    /// The last slot is never free.
+    slots: Vec<Option<Quota>>,
+    /// The slot of each pattern. Snapshots share it.
+    patterns: Arc<PatternIndex<usize>>,
+}
 
 impl QuotaTable {
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.slots.is_empty()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (usize, &Quota)> {
-        self.0.iter().enumerate().filter_map(|(slot, quota)| Some((slot, quota.as_ref()?)))
+        self.slots.iter().enumerate().filter_map(|(slot, quota)| Some((slot, quota.as_ref()?)))
     }
 
     pub(crate) fn get(&self, slot: usize) -> Option<&Quota> {
-        self.0.get(slot)?.as_ref()
+        self.slots.get(slot)?.as_ref()
     }
 
     /// Returns the slot that a quota has, or else a free one.
@@ -83,26 +91,43 @@ impl QuotaTable {
     }
 
     pub(crate) fn set(&mut self, slot: usize, quota: Option<Quota>) {
-        self.0.resize(self.0.len().max(slot + 1), None);
-        self.0[slot] = quota;
+        self.slots.resize(self.slots.len().max(slot + 1), None);
 
-        while self.0.last().is_some_and(Option::is_none) {
-            self.0.pop();
+        let patterns = Arc::make_mut(&mut self.patterns);
+        for pattern in self.slots[slot].iter().flat_map(|old| &old.limits.patterns) {
+            patterns.remove(pattern.as_str(), |it| *it == slot);
+        }
+        for pattern in quota.iter().flat_map(|new| &new.limits.patterns) {
+            patterns.insert(pattern.as_str(), slot);
+        }
+        self.slots[slot] = quota;
+
+        while self.slots.last().is_some_and(Option::is_none) {
+            self.slots.pop();
         }
     }
 
     /// Returns the quotas whose patterns match a name.
     pub(crate) fn matching(&self, channel: &str) -> QuotaSet {
-        let covering = self.iter().filter(|(_, quota)| quota.limits.covers(channel));
+        self.patterns.matching(channel).map(|slot| QuotaSet::of(*slot)).fold(QuotaSet::default(), QuotaSet::with)
+    }
 
-        covering.map(|(slot, _)| QuotaSet::of(slot)).fold(QuotaSet::default(), QuotaSet::with)
+    /// Returns the quotas of a set.
+    pub(crate) fn select(&self, quotas: QuotaSet) -> impl Iterator<Item = &Quota> {
+        quotas.slots().filter_map(|slot| self.get(slot))
+    }
+
+    pub(crate) fn clear_usage(&mut self) {
+        for quota in self.slots.iter_mut().flatten() {
+            quota.usage = QuotaUsage::default();
+        }
     }
 
     /// Updates the quotas of a channel whose usage changed from `before` to `after`.
     #[inline]
     pub(crate) fn replace(&mut self, quotas: QuotaSet, before: QuotaUsage, after: QuotaUsage) {
         for slot in quotas.slots() {
-            if let Some(Some(quota)) = self.0.get_mut(slot) {
+            if let Some(Some(quota)) = self.slots.get_mut(slot) {
                 quota.usage.replace(before, after);
             }
         }
@@ -110,8 +135,7 @@ impl QuotaTable {
 
     /// Returns the least that one of these quotas has left of its `max_bytes` for each of its channels.
     pub(crate) fn free_bytes_per_channel(&self, quotas: QuotaSet) -> Option<u64> {
-        let shares = quotas.slots().filter_map(|slot| {
-            let quota = self.get(slot)?;
+        let shares = self.select(quotas).filter_map(|quota| {
             quota.limits.max_bytes?.saturating_sub(quota.usage.bytes).checked_div(quota.usage.channels)
         });
         shares.min()

@@ -9,9 +9,11 @@ use kubemq_broker::{Channel, ChannelId, Feature, Kind, Name, Operation, Operatio
 use kubemq_formats::names::{is_forward_queue, is_return_queue};
 use kubemq_policy::access::Action;
 use kubemq_proto::validate::has_empty_token;
+use kubemq_replica::dispatch::View;
 use kubemq_replica::{ClusterClock, Leadership, Proposer, Replica, StateReader, Unavailable};
 use kubemq_runtime::sync::SyncArc;
 use kubemq_status::{ChannelCounters, Sizes};
+use tokio::task::coop::consume_budget;
 
 use super::audit::AuditEvent;
 use super::common::Common;
@@ -128,15 +130,26 @@ impl ChannelDirectory {
         }
     }
 
-    /// Returns the channels of a kind in the replicated state, sorted by name, except for empty forward queues.
-    async fn views(&self, kind: Kind) -> Result<Vec<ChannelView>, Unavailable> {
-        let is_listed = |channel: &&Channel| channel.waiting() > 0 || !is_forward_queue(channel.name());
-        let all = |state: &State| {
-            state.channels(kind).filter(is_listed).map(|channel| ChannelView::of(state, channel)).collect()
-        };
-        let mut views: Vec<ChannelView> = self.state.read(all).await?;
+    /// Returns the channels of a kind in the replicated state whose names pass `filter`, sorted by name, except for
+    /// empty forward queues.
+    async fn views(&self, kind: Kind, filter: impl Fn(&str) -> bool) -> Result<Vec<ChannelView>, Unavailable> {
+        self.leadership.barrier().await?;
 
-        views.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        let view_of = |view: &View<'_>, channel: &Channel| {
+            let is_listed = channel.waiting() > 0 || !is_forward_queue(channel.name());
+            is_listed.then(|| Box::new(ChannelView::of(view.state(), channel)))
+        };
+        let mut by_name = BTreeMap::new();
+        let mut scan = self.state.scan(kind);
+        while let Some(views) = scan.next_slice(view_of).await {
+            by_name.extend(views.into_iter().filter(|it| filter(&it.name)).map(|it| (Arc::clone(&it.name), it)));
+        }
+
+        let mut views = Vec::with_capacity(by_name.len());
+        for view in by_name.into_values() {
+            views.push(*view);
+            consume_budget().await;
+        }
         Ok(views)
     }
 }
@@ -251,7 +264,7 @@ impl ChannelAdmin<'_> {
     pub async fn channels(self, client: &str, kind: Kind, filter: impl Fn(&str) -> bool) -> Result<Channels, Error> {
         let client = self.session.effective_client_id(client);
         let is_listed = |name: &str| self.lists(client, kind, name) && filter(name);
-        let mut stored = self.directory.views(kind).await?;
+        let mut stored = self.directory.views(kind, &is_listed).await?;
         let counters = match pattern_of(kind) {
             Some(pattern) => self.directory.messaging.channel_counters(pattern).await,
             None => BTreeMap::new(),
@@ -263,7 +276,7 @@ impl ChannelAdmin<'_> {
 
         // A channel that was created but never used is only in the replicated state. A used one is known to the nodes
         // on which it was used.
-        stored.retain(|channel| !counters.contains_key(&*channel.name) && is_listed(&channel.name));
+        stored.retain(|channel| !counters.contains_key(&*channel.name));
         let mut in_flight = None;
         for channel in &mut stored {
             if kind == Kind::Queue && channel.waiting > 0 {
@@ -273,6 +286,7 @@ impl ChannelAdmin<'_> {
             channel.is_active =
                 is_recent(now, channel.last_activity) || self.directory.state.view(|view| view.is_used(channel.id));
             channel.last_activity = self.directory.time.past_wall_time(channel.last_activity);
+            consume_budget().await;
         }
         let pubsub = counters.into_iter().filter(|(name, _)| is_listed(name)).map(|(name, counters)| {
             let is_active = counters.subscribers > 0 || is_recent(wall, counters.last_seen);
@@ -357,21 +371,23 @@ impl ChannelAdmin<'_> {
     ///
     /// [`Unavailable`] when the state cannot be read now.
     pub async fn queues(self, names: Option<&[&str]>) -> Result<Vec<ChannelView>, Unavailable> {
+        let client = self.session.caller.identity.client().unwrap_or_default();
+        let is_listed = |name: &str| self.lists(client, Kind::Queue, name);
         let mut queues = match names {
-            None => self.directory.views(Kind::Queue).await?,
+            None => self.directory.views(Kind::Queue, is_listed).await?,
             Some(names) => {
                 let named = |state: &State| {
-                    let queues = names.iter().filter_map(|name| state.channel(Kind::Queue, name));
+                    let queues =
+                        names.iter().filter(|name| is_listed(name)).filter_map(|name| state.channel(Kind::Queue, name));
                     queues.map(|queue| ChannelView::of(state, queue)).collect()
                 };
                 self.directory.state.read(named).await?
             }
         };
-        let client = self.session.caller.identity.client().unwrap_or_default();
-        queues.retain(|queue| self.lists(client, Kind::Queue, &queue.name));
         for queue in &mut queues {
             queue.consumers = self.directory.state.view(|view| view.consumer_count(queue.id));
             queue.last_activity = self.directory.time.past_wall_time(queue.last_activity);
+            consume_budget().await;
         }
         Ok(queues)
     }

@@ -1,7 +1,6 @@
 //! What every protocol needs to know about topics: the settings that are in force, and who consumes them as records.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_broker::{ChannelId, Kind, Name, RecordOptions, SubscriberKey, TOPIC_PREFIX};
@@ -94,24 +93,19 @@ impl TopicSettings {
     }
 
     /// Returns the channels whose events retention deletes before they are old enough to be offloaded.
-    #[must_use]
-    pub fn expiring_before_offload(&self) -> Vec<String> {
+    pub async fn expiring_before_offload(&self) -> Vec<String> {
         if !self.has_bucket {
             return Vec::new();
         }
 
         let settings = self.of_members();
-        let documents = self.catalog.documents();
-        let names: Vec<Arc<str>> = self
-            .shared_state
-            .read(|state| state.channels(Kind::EventsStore).map(|topic| Arc::clone(topic.name())).collect());
-
-        let expiring = names.iter().filter_map(|name| {
-            let (config, _) = settings.config(&documents, name)?;
+        let expiring = self.shared_state.scan(Kind::EventsStore).filter_map(|view, topic| {
+            let name = topic.name();
+            let (config, _) = settings.config(view.state().documents(), name)?;
             let offload_after = settings.offload_after(name, &config)?;
             (settings.topic_limits(name, &config).age? <= offload_after).then(|| name.to_string())
         });
-        expiring.collect()
+        expiring.await
     }
 
     /// Returns by what a channel is compacted, if it is: `key` for the keys of Kafka records, or else `tags.NAME`.

@@ -36,6 +36,6 @@ mod transactions;
 
 pub use self::offsets::refresh_interval;
 pub use self::packing::{DEFAULT_PACK_AFTER, OffloadOptions};
-pub use self::queues::expiry::{expiry_queue, move_operations};
+pub use self::queues::expiry::move_operations;
 pub use self::repair::scrub::{ScrubOptions, ScrubStats, Scrubber};
 pub use self::start::{Maintenance, MaintenanceOptions};

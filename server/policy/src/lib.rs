@@ -8,6 +8,7 @@
 pub mod access;
 pub mod filter;
 mod mistakes;
+pub mod pattern_list;
 pub mod quotas;
 pub mod routing;
 pub mod rules;

@@ -251,6 +251,16 @@ impl Catalog {
         Ok(published)
     }
 
+    /// Returns the members with the revisions of their documents of this `kind`. They change whenever the result of
+    /// [`Self::of_all_members`] does.
+    #[must_use]
+    pub fn member_revisions(&self, kind: &str) -> Vec<(u64, u64)> {
+        let documents = self.documents();
+        let status = self.0.raft.status();
+
+        status.members().map(|(id, _)| (id, documents.revision(&member_document(id, kind)))).collect()
+    }
+
     /// Keeps `value` published as this node's document of this `kind`, for as long as the future is polled. If the
     /// catalog has no room for it, the document is `null` instead.
     pub async fn keep_published<T: Serialize + Sync>(&self, kind: &str, value: &T) {

@@ -288,7 +288,7 @@ impl Checked {
             bytes: nonzero(&keys::RETENTION_BYTES),
         };
         // Invalid rules have already been rejected.
-        let rules = retention::parse(&self.text(&keys::RETENTION_RULES)).unwrap_or_default();
+        let rules = retention::parse(&self.text(&keys::RETENTION_RULES)).unwrap_or_default().into();
         let [offsets, idle] = [&keys::OFFSET_RETENTION, &keys::IDLE_CHANNELS].map(|key| nonzero(key).map(minutes));
         let offload_after = keys::duration_or_off(&self.text(&keys::OFFLOAD_AFTER)).unwrap_or_default();
         let spares_unread = self.origin(&keys::RETENTION) == Some(&Origin::Default);

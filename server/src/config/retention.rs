@@ -14,7 +14,7 @@ pub(super) const KIND: Kind = Kind::Custom {
     parse: |text| parse(text).map(|_| text.to_owned()),
 };
 
-/// The max number of rules. Each rule is matched against every channel name.
+/// The max number of rules.
 pub(crate) const MAX_RULES: usize = 1_000;
 
 /// Parses rules. Empty text means no rules.

@@ -13,6 +13,7 @@ mod key_memory;
 mod large_uploads;
 mod open_files;
 mod ports;
+mod scale;
 #[cfg(target_os = "linux")]
 mod slow_consumers;
 mod slow_subscribers;

@@ -41,7 +41,7 @@ pub(super) fn routes() -> Routes {
 async fn get_bucket(call: Call) -> Result<Json<BucketStatus>, Problem> {
     call.session.require_admin()?;
 
-    Ok(Json(status(&call, call.gateway.bucket_owner().ownership())))
+    Ok(Json(status(&call, call.gateway.bucket_owner().ownership()).await))
 }
 
 /// Tries each operation on the bucket. Also lists it, to find the objects that are missing and those that nothing needs.
@@ -65,7 +65,7 @@ async fn check_bucket(call: Call, Json(request): Json<BucketCheckRequest>) -> Re
 
     // Only the nodes' reports tell that an object is corrupt, or that the leader cannot write the marker.
     let may_hide_cause = matches!(ownership, Ok(()) | Err(NotOwner::Unconfirmed));
-    let mut status = BucketStatus { missing_objects: comparison.faulty.len() as u64, ..status(&call, ownership) };
+    let mut status = BucketStatus { missing_objects: comparison.faulty.len() as u64, ..status(&call, ownership).await };
     if may_hide_cause {
         let inventory = call.management.reports.inventory(&call.session).await;
         let mut problems = inventory.reports.nodes.values().filter_map(|report| report.bucket_problem.as_ref());
@@ -133,10 +133,10 @@ async fn adopt_bucket(call: Call) -> Result<Json<BucketStatus>, Problem> {
     let missing = Box::pin(bucket::adopt(&call.session)).await?;
     let ownership = call.gateway.bucket_owner().confirm().await;
 
-    Ok(Json(BucketStatus { missing_objects: missing as u64, ..status(&call, ownership) }))
+    Ok(Json(BucketStatus { missing_objects: missing as u64, ..status(&call, ownership).await }))
 }
 
-fn status(call: &Call, ownership: Result<(), NotOwner>) -> BucketStatus {
+async fn status(call: &Call, ownership: Result<(), NotOwner>) -> BucketStatus {
     let mut status = BucketStatus {
         url: call.gateway.bucket().map(|bucket| bucket.url().to_owned()),
         owned: ownership.is_ok(),
@@ -146,15 +146,16 @@ fn status(call: &Call, ownership: Result<(), NotOwner>) -> BucketStatus {
         ..BucketStatus::default()
     };
 
-    call.gateway.state().read_local(|state| {
-        status.retired_objects = state.packs().unused_objects().retired().len() as u64;
-        for channel in state.channels(Kind::EventsStore) {
-            let sizes = Sizes::of(channel);
-            status.local_bytes += sizes.stored;
-            status.offloaded_bytes += sizes.offloaded;
-            status.objects += channel.packs().object_count();
-        }
+    let state_reader = call.gateway.state();
+    status.retired_objects = state_reader.read_local(|state| state.packs().unused_objects().retired().len() as u64);
+
+    let scan = state_reader.scan(Kind::EventsStore).for_each(|_, channel| {
+        let sizes = Sizes::of(channel);
+        status.local_bytes += sizes.stored;
+        status.offloaded_bytes += sizes.offloaded;
+        status.objects += channel.packs().object_count();
     });
+    scan.await;
     status
 }
 

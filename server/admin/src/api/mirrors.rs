@@ -60,10 +60,8 @@ async fn list_mirrors(call: Call, Query(query): Query<PageQuery>) -> Result<Json
     let mut pager = Pager::<String, Mirror>::new(query.limit, query.cursor.as_deref())?;
     require_current_state(&call).await?;
 
-    let mirrors: Vec<Mirror> = call
-        .gateway
-        .state()
-        .read_local(|state| state.channels(Kind::EventsStore).filter_map(|topic| describe(state, topic)).collect());
+    let topics = call.gateway.state().scan(Kind::EventsStore);
+    let mirrors = topics.filter_map(|view, topic| describe(view.state(), topic)).await;
     for mirror in mirrors {
         if call.session.may_see(Kind::EventsStore, &mirror.topic) {
             pager.offer(mirror.topic.clone(), mirror);

@@ -17,6 +17,7 @@ use kubemq_runtime::Instant;
 use kubemq_status::PackJob;
 use kubemq_status::report::{Incident, OverdueMessage, OverduePackJob, SparedEvents};
 use parking_lot::Mutex;
+use tokio::task::coop::consume_budget;
 
 use super::documents::CheckedDocuments;
 use crate::describe::{api_kind, broker_kind, counted, finding};
@@ -96,14 +97,14 @@ impl Trends {
         findings.extend(of_overdue(reports.nodes.values().flat_map(|report| &report.overdue), &stuck));
         findings.extend(stuck);
 
-        findings.extend(self.groups_behind(group_lags(session, &candidates.stored_events), now));
+        findings.extend(self.groups_behind(group_lags(session, &candidates.stored_events).await, now));
         findings.extend(reports.nodes.values().flat_map(|report| &report.pack_jobs).filter_map(of_pack_job));
         findings.extend(reports.nodes.values().flat_map(|report| &report.spared_events).map(of_spared_events));
         let unconfirmed = session.gateway().topic_settings().unconfirmed_compactions();
         findings.extend(unconfirmed.iter().map(|(topic, policy)| of_unconfirmed_compaction(topic, policy)));
         let ignored = session.gateway().topic_settings().ignored_topic_settings();
         findings.extend(ignored.iter().map(|(topic, keys)| of_ignored_settings(topic, keys)));
-        let expiring = session.gateway().topic_settings().expiring_before_offload();
+        let expiring = session.gateway().topic_settings().expiring_before_offload().await;
         findings.extend(expiring.iter().take(MAX_EXPIRING_CHANNELS).map(|channel| of_early_expiry(channel)));
 
         for job in jobs::list(session).await.0 {
@@ -157,14 +158,20 @@ impl Trends {
     }
 }
 
-fn group_lags(session: &Session, channels: &[Arc<str>]) -> Vec<(Group, u64)> {
+async fn group_lags(session: &Session, channels: &[Arc<str>]) -> Vec<(Group, u64)> {
     let state_reader = session.gateway().state();
     let of_channel = |name: &Arc<str>| {
         let groups =
             state_reader.read_local(|state| state.channel(Kind::EventsStore, name).map(|it| lagging_groups(state, it)));
         groups.unwrap_or_default().into_iter().map(|it| ((Arc::clone(name), it.name), it.lag)).collect::<Vec<_>>()
     };
-    channels.iter().flat_map(of_channel).take(MAX_WATCHED).collect()
+
+    let mut lags = Vec::new();
+    for name in channels {
+        lags.extend(of_channel(name).into_iter().take(MAX_WATCHED - lags.len()));
+        consume_budget().await;
+    }
+    lags
 }
 
 /// Returns the groups that could read [`MIN_LAG`] events now. More subscribers would not help one that waits behind a

@@ -11,9 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_api::Sample;
-use kubemq_broker::Kind;
+use kubemq_broker::{Kind, State};
 use kubemq_gateway::{Caller, Gateway};
 use kubemq_management::inventory::{ChannelFigures, ReportCache};
+use kubemq_runtime::FixedHashMap;
 use parking_lot::Mutex;
 
 use self::conditions::{Candidates, Conditions, Trends};
@@ -57,8 +58,8 @@ struct Activity {
     backlog: u64,
 }
 
-/// The counters of every channel at the last sample: messages sent and delivered, sorted by key.
-type Counters = Vec<(ChannelKey, u64, u64)>;
+/// The counters of every channel at the last sample: messages sent and delivered.
+type Counters = FixedHashMap<ChannelKey, (u64, u64)>;
 
 impl History {
     pub(crate) fn of_broker(&self) -> Vec<Sample> {
@@ -74,7 +75,7 @@ impl History {
         let mut trends = Trends::default();
         let session = gateway.session(Caller::default());
         let clock = &gateway.runtime().clock;
-        let mut counters = Counters::new();
+        let mut counters = Counters::default();
         let mut reporting = Vec::new();
         let mut sampled_at = clock.now();
         loop {
@@ -82,6 +83,9 @@ impl History {
             let nodes = Vec::from_iter(inventory.reports.nodes.keys().copied());
             let now = clock.now();
             let mut round = Round::new(&counters, self.0.lock().channels.keys().copied());
+            // Growing the map would move all its entries at once.
+            let channels = gateway.state().read_local(State::channel_count);
+            round.counters.reserve(usize::try_from(channels).unwrap_or(0).max(counters.len()));
             let mut candidates = Candidates::default();
             let visit = |channel: ChannelFigures| {
                 round.add(&channel);
@@ -93,7 +97,7 @@ impl History {
                 let end = gateway.time().wall_time();
                 self.0.lock().add(Interval { end, length: now.since(sampled_at) }, &mut round);
             }
-            counters = round.into_counters();
+            counters = round.counters;
             (reporting, sampled_at) = (if inventory.is_stale { Vec::new() } else { nodes }, now);
             trends.evaluate(&session, &inventory.reports, candidates, conditions).await;
             drop(inventory);
@@ -117,7 +121,7 @@ impl<'a> Round<'a> {
     fn new(before: &'a Counters, tracked: impl Iterator<Item = ChannelKey>) -> Self {
         Self {
             before,
-            counters: Vec::with_capacity(before.len()),
+            counters: Counters::default(),
             broker: Activity::default(),
             tracked: tracked.map(|key| (key, None)).collect(),
             candidates: BinaryHeap::new(),
@@ -130,9 +134,8 @@ impl<'a> Round<'a> {
     }
 
     fn add_counts(&mut self, key: ChannelKey, sent: u64, delivered: u64, backlog: u64) {
-        self.counters.push((key, sent, delivered));
-        let before = self.before.binary_search_by_key(&key, |counters| counters.0).map(|index| self.before[index]);
-        let (_, sent_before, delivered_before) = before.unwrap_or_default();
+        self.counters.insert(key, (sent, delivered));
+        let (sent_before, delivered_before) = self.before.get(&key).copied().unwrap_or_default();
         let activity = Activity {
             sent: sent.saturating_sub(sent_before),
             delivered: delivered.saturating_sub(delivered_before),
@@ -149,11 +152,6 @@ impl<'a> Round<'a> {
                 self.candidates.pop();
             }
         }
-    }
-
-    fn into_counters(mut self) -> Counters {
-        self.counters.sort_unstable();
-        self.counters
     }
 }
 
@@ -216,13 +214,13 @@ mod tests {
         let mut round = Round::new(counters, all.channels.keys().copied());
         channels.into_iter().for_each(|(key, sent)| round.add_counts(key, sent, 0, 0));
         all.add(Interval { end: 0, length: SAMPLE_INTERVAL }, &mut round);
-        *counters = round.into_counters();
+        *counters = round.counters;
     }
 
     #[test]
     fn a_deleted_channel_does_not_lower_the_rate() {
         let mut all = AllSeries::default();
-        let mut counters = Counters::new();
+        let mut counters = Counters::default();
         sample(&mut all, &mut counters, [(2, 1000), (1, 10)]);
         sample(&mut all, &mut counters, [(1, 30), (3, 5)]);
         assert_eq!(all.broker.samples().iter().map(|sample| sample.sent).collect::<Vec<_>>(), [101.0, 2.5]);
@@ -232,7 +230,7 @@ mod tests {
     #[test]
     fn history_keeps_an_hour_of_the_busiest_channels() {
         let mut all = AllSeries::default();
-        let mut counters = Counters::new();
+        let mut counters = Counters::default();
         for round in 1..=400 {
             sample(&mut all, &mut counters, (1..=300).map(|key| (key, key * round)));
         }

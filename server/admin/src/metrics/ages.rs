@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use kubemq_broker::{Channel, ChannelId, Kind, Lookup, State};
+use kubemq_broker::{Channel, ChannelId, Kind, Lookup};
 use kubemq_formats::names::is_server_named_queue;
 use kubemq_gateway::Gateway;
 use kubemq_telemetry::OTHER_LABEL;
@@ -51,17 +51,33 @@ impl Backlog {
 }
 
 /// Returns the backlogs of the queues that have their own label, and the oldest one among the others.
-fn find_backlogs(state: &State) -> Vec<Backlog> {
-    let mut queues = state.channels(Kind::Queue).filter(|queue| !is_server_named_queue(queue.name()));
-    let mut backlogs: Vec<Backlog> = queues.by_ref().take(MAX_LABELED_CHANNELS).filter_map(Backlog::of).collect();
+async fn find_backlogs(gateway: &Gateway) -> Vec<Backlog> {
+    let mut labeled = 0;
+    let mut oldest: Option<(u64, Backlog)> = None;
 
-    let oldest = queues.min_by_key(|queue| match queue.next_range(1) {
-        Lookup::Found(range) => range.entry,
-        // Reading its age reloads this part of the index, so the next scrape can compare it.
-        Lookup::Evicted(_) => 0,
-        Lookup::Missing => u64::MAX,
+    let scan = gateway.state().scan(Kind::Queue).filter_map(|_, queue| {
+        if is_server_named_queue(queue.name()) {
+            return None;
+        }
+        if labeled < MAX_LABELED_CHANNELS {
+            labeled += 1;
+            return Backlog::of(queue);
+        }
+
+        let entry = match queue.next_range(1) {
+            Lookup::Found(range) => range.entry,
+            // Reading its age reloads this part of the index, so the next scrape can compare it.
+            Lookup::Evicted(_) => 0,
+            Lookup::Missing => return None,
+        };
+        if oldest.as_ref().is_none_or(|(known, _)| entry < *known) {
+            oldest = Some((entry, Backlog::of(queue)?));
+        }
+        None
     });
-    backlogs.extend(oldest.and_then(Backlog::of).map(|backlog| Backlog { name: OTHER_LABEL.to_owned(), ..backlog }));
+    let mut backlogs = scan.await;
+
+    backlogs.extend(oldest.map(|(_, backlog)| Backlog { name: OTHER_LABEL.to_owned(), ..backlog }));
     backlogs
 }
 
@@ -69,7 +85,7 @@ impl Ages {
     /// Returns the age in nanoseconds of each queue's oldest message, where it is known.
     pub(super) async fn read(&self, gateway: &Gateway) -> BTreeMap<String, u64> {
         let previous = self.0.lock().clone();
-        let mut backlogs = gateway.state().view(|view| find_backlogs(view.state()));
+        let mut backlogs = find_backlogs(gateway).await;
         backlogs.sort_unstable_by_key(|backlog| (Some(backlog.id) <= previous.last_read, backlog.id));
 
         let now = gateway.time().now().0;

@@ -85,7 +85,8 @@ struct MetricSources {
     admission: Arc<Admission>,
     spans: Arc<SpanCounters>,
     ages: Ages,
-    channel_sums: Mutex<ChannelSums>,
+    /// Scrapes take turns, because a count that arrived late would look like that of a recreated channel.
+    channel_sums: kubemq_runtime::sync::Mutex<ChannelSums>,
     dropped: Mutex<pubsub::Dropped>,
     /// When the last complete backup from this process was started, in seconds since the Unix epoch.
     last_backup: AtomicU64,
@@ -120,7 +121,7 @@ impl Metrics {
             admission: Arc::clone(admission),
             spans,
             ages: Ages::default(),
-            channel_sums: Mutex::default(),
+            channel_sums: kubemq_runtime::sync::Mutex::default(),
             dropped: Mutex::default(),
             last_backup: AtomicU64::default(),
             backup_bytes: AtomicU64::default(),

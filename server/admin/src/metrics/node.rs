@@ -30,7 +30,7 @@ struct MessageStats {
 impl MessageStats {
     async fn read(sources: &MetricSources) -> Self {
         let gateway = &sources.gateway;
-        let mut state = StateStats::read(gateway, &mut sources.channel_sums.lock());
+        let mut state = StateStats::read(gateway, &mut *sources.channel_sums.lock().await).await;
         state.count_backlogs(gateway).await;
         for (queue, age) in sources.ages.read(gateway).await {
             if let Some(stats) = state.queues.get_mut(&queue) {

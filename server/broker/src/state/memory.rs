@@ -14,7 +14,7 @@ use crate::runs::{SEALED_LIST_BYTES, decode_run_block};
 use crate::timer::{TimerKey, decode_timer_block};
 use crate::timers::SEALED_TIMERS_BYTES;
 
-/// Memory used by channels.
+/// Memory used by channels, and the size of what they keep in the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ChannelMemory {
     /// The total.
@@ -27,6 +27,8 @@ pub(crate) struct ChannelMemory {
     pub(super) offsets: u64,
     /// The memory of messages with a key, a priority or a backoff, which is not part of the total.
     keyed: u64,
+    /// Their share of [`State::live_bytes`].
+    live: u64,
 }
 
 impl ChannelMemory {
@@ -39,6 +41,7 @@ impl ChannelMemory {
             copies,
             offsets: channel.kafka().offset_bytes(),
             keyed: channel.key_bytes(),
+            live: channel.live_bytes(),
         }
     }
 
@@ -50,6 +53,7 @@ impl ChannelMemory {
         self.copies = replaced(self.copies, before.copies, after.copies);
         self.offsets = replaced(self.offsets, before.offsets, after.offsets);
         self.keyed = replaced(self.keyed, before.keyed, after.keyed);
+        self.live = replaced(self.live, before.live, after.live);
     }
 }
 
@@ -72,6 +76,12 @@ impl Default for EvictionCursor {
 }
 
 impl State {
+    /// Returns the sum of [`Channel::live_bytes`] without visiting the channels.
+    #[must_use]
+    pub fn live_bytes(&self) -> u64 {
+        self.channel_memory.live.saturating_sub(self.audit_trail().map_or(0, Channel::live_bytes))
+    }
+
     /// Returns the memory used by the index: channels, runs, copies, delayed messages, bitmaps, expiry lists and
     /// transactions.
     #[must_use]

@@ -406,9 +406,26 @@ impl State {
 
     /// All channels of a kind, in the order in which they were created, except the audit trail and partitions.
     pub fn channels(&self, kind: Kind) -> impl Iterator<Item = &Channel> {
-        let names = self.names.get(kind.index());
-        let ids = names.into_iter().flat_map(Names::ids).filter(|id| *id != AUDIT_ID);
-        ids.filter_map(|id| self.channel_by_id(id)).filter(|channel| !channel.is_partition())
+        self.listed(self.ids_from(kind, ChannelId::default()))
+    }
+
+    /// The part of [`Self::channels`] among the next `max` ids from `first` on, and the id at which the rest starts.
+    pub fn channel_slice(
+        &self,
+        kind: Kind,
+        first: ChannelId,
+        max: usize,
+    ) -> (impl Iterator<Item = &Channel>, Option<ChannelId>) {
+        (self.listed(self.ids_from(kind, first).take(max)), self.ids_from(kind, first).nth(max))
+    }
+
+    fn ids_from(&self, kind: Kind, first: ChannelId) -> impl Iterator<Item = ChannelId> {
+        self.names.get(kind.index()).into_iter().flat_map(move |names| names.ids_from(first))
+    }
+
+    fn listed(&self, ids: impl Iterator<Item = ChannelId>) -> impl Iterator<Item = &Channel> {
+        let channels = ids.filter(|id| *id != AUDIT_ID).filter_map(|id| self.channel_by_id(id));
+        channels.filter(|channel| !channel.is_partition())
     }
 
     /// The channels of all kinds whose id is at least `first`, by id, except the audit trail and partitions.

@@ -12,10 +12,10 @@ use crate::channel::Channel;
 use crate::codec::put_text;
 use crate::effect::{OperationError, Outcome};
 use crate::levels::Feature;
-use crate::name::{AUDIT_CHANNEL, ChannelId, Kind};
+use crate::name::{AUDIT_CHANNEL, ChannelId, Kind, Name};
 use crate::operation::{MoveItem, MoveMode, SetQuota};
 use crate::quota::{ChannelLimits, DEAD_LETTER_SUFFIX, QUOTA_PREFIX, Quota, QuotaName, QuotaUsage};
-use crate::quota_table::{Growth, QuotaSet};
+use crate::quota_table::{Growth, QuotaSet, QuotaTable};
 
 /// The tag of a quota's snapshot record.
 pub(crate) const QUOTA: u8 = 52;
@@ -35,6 +35,14 @@ impl State {
         self.quotas.free_bytes_per_channel(channel.quotas())
     }
 
+    /// Returns the least free space among the quotas whose patterns match `to`, but not `from`. `None` means no limit.
+    #[must_use]
+    pub fn quota_space_for_move(&self, from: &str, to: &str) -> Option<u64> {
+        let entered = self.quotas.select(self.quotas.matching(to).without(self.quotas.matching(from)));
+
+        entered.filter_map(|quota| Some(quota.limits.max_bytes?.saturating_sub(quota.usage.bytes))).min()
+    }
+
     pub(super) fn set_quota(&mut self, entry: u64, change: SetQuota) -> Result<Outcome, OperationError> {
         self.documents.require(Feature::Quotas)?;
 
@@ -42,40 +50,40 @@ impl State {
         let slot = self.quotas.slot_for(name).ok_or(OperationError::CatalogFull)?;
         let outcome = self.documents.put(entry, &format!("{QUOTA_PREFIX}{name}"), revision, &document)?;
 
-        let quota = if document.is_empty() { None } else { Some(Quota { name, limits, usage: QuotaUsage::default() }) };
-        self.quotas.set(slot, quota);
-        self.count_quota(slot);
+        let old = self.quotas.get(slot);
+        let usage = old.map(|quota| quota.usage).unwrap_or_default();
+        let new = (!document.is_empty()).then_some(Quota { name, limits, usage });
+        let keeps_channels = patterns_of(old) == patterns_of(new.as_ref());
+
+        self.quotas.set(slot, new);
+        if !keeps_channels {
+            self.assign_quotas();
+        }
         Ok(outcome)
     }
 
     /// Counts the usage of all quotas again: after a snapshot was read, or when a new level changes what they cover.
     pub(super) fn count_quotas(&mut self) {
-        let slots: Vec<usize> = self.quotas.iter().map(|(slot, _)| slot).collect();
-
-        for slot in slots {
-            self.count_quota(slot);
+        if !self.quotas.is_empty() {
+            self.assign_quotas();
         }
     }
 
-    /// Gives a slot to exactly the channels of its quota, and counts their usage.
-    fn count_quota(&mut self, slot: usize) {
-        let own = QuotaSet::of(slot);
+    /// Gives each channel the slots of its quotas, and counts their usage, in one pass.
+    fn assign_quotas(&mut self) {
         let includes_dead_letters = self.documents.supports(Feature::DefaultDeadLetters);
-        let counted = self.quotas.get(slot).map(|quota| quota.usage).unwrap_or_default();
-        self.quotas.replace(own, counted, QuotaUsage::default());
+        self.quotas.clear_usage();
 
         for channel in self.channels.values_mut() {
             let name: &str = channel.name();
             let name = if channel.is_partition() { self.documents.topic_of(name) } else { name };
-            let is_covered = counted_names(channel.kind(), name, includes_dead_letters)
-                .any(|name| self.quotas.get(slot).is_some_and(|quota| quota.limits.covers(name)));
+            let quotas = quotas_of(&self.quotas, channel.kind(), name, includes_dead_letters);
 
-            let quotas = if is_covered { channel.quotas().with(own) } else { channel.quotas().without(own) };
             if quotas != channel.quotas() {
                 Arc::make_mut(channel).set_quotas(quotas);
             }
-            if is_covered {
-                self.quotas.replace(own, QuotaUsage::default(), channel.quota_usage());
+            if !quotas.is_empty() {
+                self.quotas.replace(quotas, QuotaUsage::default(), channel.quota_usage());
             }
         }
     }
@@ -92,9 +100,7 @@ impl State {
 
     /// Returns the quotas that a new channel of this name gets.
     pub(super) fn quotas_for(&self, kind: Kind, name: &str) -> QuotaSet {
-        let names = counted_names(kind, name, self.documents.supports(Feature::DefaultDeadLetters));
-
-        names.map(|name| self.quotas.matching(name)).fold(QuotaSet::default(), QuotaSet::with)
+        quotas_of(&self.quotas, kind, name, self.documents.supports(Feature::DefaultDeadLetters))
     }
 
     /// Returns the growth from storing `bytes` in a channel, which is created unless it has an `id`.
@@ -133,6 +139,16 @@ impl State {
 
         Ok(self.quotas.check(&[channel, messages])?)
     }
+}
+
+fn patterns_of(quota: Option<&Quota>) -> &[Name] {
+    quota.map_or(&[], |quota| &quota.limits.patterns)
+}
+
+fn quotas_of(table: &QuotaTable, kind: Kind, name: &str, includes_dead_letters: bool) -> QuotaSet {
+    let names = counted_names(kind, name, includes_dead_letters);
+
+    names.map(|name| table.matching(name)).fold(QuotaSet::default(), QuotaSet::with)
 }
 
 /// Returns the names under which a channel counts in quotas. The audit trail has none, so that the change of a full

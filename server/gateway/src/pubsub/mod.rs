@@ -17,7 +17,6 @@ mod pending;
 pub(crate) mod remote;
 mod remote_subscriptions;
 pub(crate) mod routes;
-mod subjects;
 mod unanswered;
 
 use std::sync::Arc;
@@ -25,6 +24,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use kubemq_broker::Kind;
+use kubemq_broker::wildcard::has_wildcard;
 use kubemq_formats::codec::{EventRecord, RequestRecord, ResponseRecord, SubscriberRecord};
 use kubemq_policy::access::Access;
 use kubemq_policy::rules::Rules;
@@ -47,7 +47,6 @@ use self::pending::{Pending, PendingRequest};
 pub use self::remote_subscriptions::RemoteSubscriptions;
 pub use self::routes::Subscription;
 use self::routes::{Delivered, Route, Routes};
-use self::subjects::has_wildcard;
 use self::unanswered::Unanswered;
 
 /// The size at which a batch of events is full. Each stream adds about one batch to those that wait for a full link.

@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use kubemq_broker::Kind;
+use kubemq_broker::wildcard::{PatternIndex, has_wildcard};
 use kubemq_policy::access::Access;
 use kubemq_proto::frame::Frame;
 use kubemq_proto::validate::has_empty_token;
@@ -24,7 +25,6 @@ use super::forwarding::{Forwarded, LocalParts, RemoteRoute, draw};
 use super::inbox::{Budget, Inbox, InboxReader, Owner, PushOutcome, QueuedFrame};
 use super::interests::InterestGuard;
 use super::remote_subscriptions::RemoteInterest;
-use super::subjects::{Subjects, has_wildcard};
 
 /// The maximum number of routes in one cache generation. The cache has two generations.
 pub const ROUTES_PER_GENERATION: usize = 8 * 1024;
@@ -48,9 +48,9 @@ pub(super) struct Routes {
 
 #[derive(Default)]
 struct Subscriptions {
-    subjects: Subjects<Arc<Inbox>>,
+    subjects: PatternIndex<Arc<Inbox>>,
     /// The interests of subscribers at other nodes.
-    remote: Subjects<Arc<RemoteInterest>>,
+    remote: PatternIndex<Arc<RemoteInterest>>,
     /// The routes used in the current generation.
     young: FixedHashMap<Box<str>, Arc<Route>>,
     /// The routes of the previous generation. One that is used again moves to the current generation.
@@ -191,27 +191,27 @@ impl Routes {
         route
     }
 
-    fn look_up(&self, subjects: &Subjects<Arc<Inbox>>, others: &Subjects<Arc<RemoteInterest>>, subject: &str) -> Route {
+    fn look_up(
+        &self,
+        subjects: &PatternIndex<Arc<Inbox>>,
+        others: &PatternIndex<Arc<RemoteInterest>>,
+        subject: &str,
+    ) -> Route {
         let mut remote = RemoteRoute::new(self.pattern, subject);
         let mut single = Vec::new();
         let mut groups: BTreeMap<&str, Vec<Receiver>> = BTreeMap::new();
         let (traffic, kind) = &self.traffic;
         // A send to a subject with an empty token succeeds, but reaches no subscriber.
         if !has_empty_token(subject) {
-            subjects.matching(subject, |inbox| {
-                if !inbox.may_read(*kind, subject) {
-                    return;
-                }
+            for inbox in subjects.matching(subject).filter(|inbox| inbox.may_read(*kind, subject)) {
                 let members =
                     if inbox.group().is_empty() { &mut single } else { groups.entry(inbox.group()).or_default() };
                 let row = traffic.row(*kind, Side::Receive, subject, inbox.client());
                 members.push(Receiver { inbox: Arc::clone(inbox), row });
-            });
-            others.matching(subject, |interest| {
-                if interest.may_read(self.access.get(), *kind, subject) {
-                    remote.add(interest);
-                }
-            });
+            }
+            for interest in others.matching(subject).filter(|it| it.may_read(self.access.get(), *kind, subject)) {
+                remote.add(interest);
+            }
             groups.values().flatten().for_each(|member| remote.add_local(&member.inbox));
         }
         Route {

@@ -19,9 +19,8 @@ pub(crate) mod transactions;
 use std::sync::Arc;
 
 use kubemq_broker::ChannelId;
-use kubemq_maintenance::expiry_queue;
+use kubemq_maintenance::shared_rules::MemberRules;
 use kubemq_policy::rules::Rules;
-use kubemq_replica::catalog::Catalog;
 use kubemq_replica::dispatch::SharedState;
 use kubemq_replica::links::Links;
 use kubemq_replica::{ClusterClock, Leadership, Proposer, Replica};
@@ -80,7 +79,7 @@ struct Inner {
     links: Links,
     shared_state: SharedState,
     rules: Rules,
-    catalog: Catalog,
+    member_rules: MemberRules,
     arrivals: Arrivals,
 }
 
@@ -102,7 +101,7 @@ impl Settlements {
             links: replica.links().clone(),
             shared_state: replica.shared_state().clone(),
             rules: replica.rules().clone(),
-            catalog: Catalog::new(replica),
+            member_rules: MemberRules::new(replica),
             arrivals,
         }))
     }
@@ -125,7 +124,7 @@ impl Settlements {
 
     /// Returns the queue that the expired messages of `queue` are moved to, or `None` if they are dropped.
     fn expiry_queue(&self, queue: &str) -> Option<Arc<str>> {
-        expiry_queue(&self.0.catalog, &self.0.rules, queue)
+        self.0.member_rules.expiry_queue(queue)
     }
 
     /// Releases messages that no transaction holds any more, as far as their settlement left them in their queue.

@@ -60,13 +60,11 @@ impl Packer {
 
     /// Drops or rewrites packs whose events have been trimmed.
     pub(super) async fn clean_up(&self, cursors: &mut Cursors) {
-        let topics: Vec<(Topic, Vec<Pack>)> = self.shared_state.read(|state| {
-            let topics = state.channels(Kind::EventsStore).filter_map(|topic| {
-                let packs = trimmed_packs(topic, cursors.get(&topic.id()).copied().unwrap_or_default())?;
-                Some((Topic { id: topic.id(), name: Arc::clone(topic.name()) }, packs))
-            });
-            topics.collect()
+        let scan = self.shared_state.scan(Kind::EventsStore).filter_map(|_, topic| {
+            let packs = trimmed_packs(topic, cursors.get(&topic.id()).copied().unwrap_or_default())?;
+            Some((Topic { id: topic.id(), name: Arc::clone(topic.name()) }, packs))
         });
+        let topics = scan.await;
 
         let unfinished = topics.iter().filter_map(|(topic, packs)| Some((topic.id, packs.get(PACKS_PER_CHECK - 1)?)));
         *cursors = unfinished.map(|(topic, last)| (topic, last.summary.last_body)).collect();

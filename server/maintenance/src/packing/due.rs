@@ -55,11 +55,11 @@ impl Packer {
         let can_drain = self.space.is_short_of_disk() && self.can_upload();
         status.retry_incompressible(if is_required { u64::MAX } else { self.time.now().0 });
 
-        let candidates: Vec<Candidate> = self.shared_state.read(|state| {
-            let topics = state.channels(Kind::EventsStore);
-            let pending = topics.filter(|topic| unpacked_bytes(state, topic) >= MIN_PACK_BYTES);
-            pending.filter_map(|topic| candidate(state, topic, settings, self.pack_after, needs_space)).collect()
+        let topics = self.shared_state.scan(Kind::EventsStore).filter_map(|view, topic| {
+            let is_pending = unpacked_bytes(view.state(), topic) >= MIN_PACK_BYTES;
+            is_pending.then(|| candidate(view.state(), topic, settings, self.pack_after, needs_space))?
         });
+        let candidates = topics.await;
 
         let mut all = Vec::new();
         let mut failed = Vec::new();

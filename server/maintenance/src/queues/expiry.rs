@@ -13,12 +13,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use kubemq_broker::limits::MAX_MOVE_ITEMS;
 use kubemq_broker::{Cause, ChannelId, DropReason, ExpiryKey, Kind, MoveItem, MoveMode, Name, Operation, Sequences};
-use kubemq_policy::rules::{RuleSet, Rules};
+use kubemq_policy::rules::RuleSet;
 use kubemq_replica::Unavailable;
-use kubemq_replica::catalog::Catalog;
 
 use super::remover::Remover;
-use crate::shared_rules::rules_of_members;
+use crate::shared_rules::expiry_queue_under;
 
 /// How often the expiry lists are scanned.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
@@ -64,7 +63,7 @@ impl Remover {
             let until_next_second = Duration::from_nanos(SECOND_NANOS - self.time.now().0 % SECOND_NANOS);
             self.clock.sleep(until_next_second).await;
             self.catalog.wait_until_active_leader().await;
-            let mut members = rules_of_members(&self.catalog, &self.rules);
+            let mut members = self.members.current();
             members.retain(|rules| BOUNDS.into_iter().any(|name| rules.uses(name)));
             let declared = self.rules.declared();
             let is_urgent =
@@ -85,7 +84,7 @@ impl Remover {
     /// Scans one step of expiry lists, and removes the messages of the `selected` queues that have expired at `until`.
     /// Returns where to continue.
     async fn scan_step(&self, from: ExpiryKey, until: u64, selected: impl Fn(&str) -> bool) -> Option<ExpiryKey> {
-        let members = LazyLock::new(|| rules_of_members(&self.catalog, &self.rules));
+        let members = LazyLock::new(|| self.members.current());
         let (expired, next) = self.shared_state.queues().expired(from, until, LISTS_PER_STEP);
         let mut operations = Vec::new();
         for (channel, sequences) in expired.into_iter().filter(|(_, sequences)| !sequences.is_empty()) {
@@ -147,16 +146,6 @@ fn has_bounds(rules: &RuleSet, queue: &str) -> bool {
     let has_rate = settings.delivery_limits.rate.or(settings.delivery_limits.rate_per_key).is_some();
 
     has_size || has_rate || settings.unique_by.is_some()
-}
-
-/// Returns the queue that the expired messages of `queue` are moved to, or `None` if every member would drop them.
-#[must_use]
-pub fn expiry_queue(catalog: &Catalog, rules: &Rules, queue: &str) -> Option<Arc<str>> {
-    expiry_queue_under(&rules_of_members(catalog, rules), queue)
-}
-
-pub(super) fn expiry_queue_under(members: &[Arc<RuleSet>], queue: &str) -> Option<Arc<str>> {
-    members.iter().find_map(|rules| rules.resolve(Kind::Queue, queue)?.expiry_queue(queue))
 }
 
 /// Returns the operations that move messages to the queue `to`, each within the size limit.

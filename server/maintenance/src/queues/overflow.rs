@@ -12,7 +12,6 @@ use kubemq_replica::{MessageStore, Replica};
 use kubemq_runtime::Clock;
 
 use super::remover::Remover;
-use crate::shared_rules::rules_of_members;
 
 /// How often the queues are checked while a rule sets `overflow`.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -85,7 +84,7 @@ impl Overflow {
             }
             self.clock.sleep(CHECK_INTERVAL).await;
             self.catalog.wait_until_active_leader().await;
-            let members = rules_of_members(&self.catalog, &self.rules);
+            let members = self.remover.members.current();
             let mut known = std::mem::take(&mut queues);
             let mut next = Some(ChannelId::default());
             while let Some(first) = next {

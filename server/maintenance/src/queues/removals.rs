@@ -10,9 +10,9 @@ use kubemq_policy::rules::RuleSet;
 use kubemq_replica::Unavailable;
 use kubemq_replica::dispatch::{DueRemovals, Removal};
 
-use super::expiry::{expiry_queue_under, move_operations};
+use super::expiry::move_operations;
 use super::remover::Remover;
-use crate::shared_rules::rules_of_members;
+use crate::shared_rules::expiry_queue_under;
 
 /// The backoff after messages could not be removed.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
@@ -51,7 +51,7 @@ impl Remover {
 
     /// Drops or moves messages that are withheld from consumers. Returns whether that succeeded for all.
     pub(super) async fn remove(&self, removals: &[Removal]) -> Result<bool, Unavailable> {
-        let members = rules_of_members(&self.catalog, &self.rules);
+        let members = self.members.current();
 
         let mut operations = Vec::new();
         let mut is_complete = true;

@@ -6,6 +6,8 @@ use kubemq_replica::dispatch::SharedState;
 use kubemq_replica::{ClusterClock, IndexMemory, MessageStore, Proposer, Replica};
 use kubemq_runtime::Clock;
 
+use crate::shared_rules::MemberRules;
+
 /// Removes messages that have expired, or must make way, from their queues.
 pub(crate) struct Remover {
     pub(super) clock: Clock,
@@ -13,6 +15,7 @@ pub(crate) struct Remover {
     pub(super) shared_state: SharedState,
     pub(super) catalog: Catalog,
     pub(super) rules: Rules,
+    pub(super) members: MemberRules,
     pub(super) index_memory: IndexMemory,
     pub(super) messages: MessageStore,
     pub(super) proposer: Proposer,
@@ -26,6 +29,7 @@ impl Remover {
             shared_state: replica.shared_state().clone(),
             catalog: Catalog::new(replica),
             rules: replica.rules().clone(),
+            members: MemberRules::new(replica),
             index_memory: replica.status().index_memory().clone(),
             messages: replica.messages(),
             proposer: replica.proposer(),

@@ -20,8 +20,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{Channel, ChannelId, KafkaOperation, Kind, Operation, State, wildcard};
+use kubemq_broker::{Channel, ChannelId, KafkaOperation, Kind, Operation, State};
 use kubemq_formats::topics::config::TopicConfig;
+use kubemq_policy::pattern_list::PatternList;
 use kubemq_replica::catalog::Catalog;
 use kubemq_replica::dispatch::SharedState;
 use kubemq_replica::reads::{EXACT_LOOKUP_TIMEOUT, Precision};
@@ -30,6 +31,7 @@ use kubemq_runtime::Clock;
 use kubemq_runtime::sync::SyncArc;
 use kubemq_status::report::SparedEvents;
 use serde::{Deserialize, Serialize};
+use tokio::task::coop::consume_budget;
 
 use self::decision::{Answers, Decision, Question, decide};
 use self::holders::Holders;
@@ -91,7 +93,7 @@ pub struct Retention {
     #[serde(default)]
     pub spares_unread: bool,
     /// Limits for channels whose names match a pattern. The first match applies.
-    pub rules: Vec<(String, RetentionLimits)>,
+    pub rules: PatternList<RetentionLimits>,
     /// How long an unused subscriber offset is kept; it is then removed if it is no longer useful. `None` keeps offsets
     /// forever.
     pub offset_ttl: Option<Duration>,
@@ -111,7 +113,7 @@ impl Default for Retention {
         Self {
             defaults,
             spares_unread: true,
-            rules: Vec::new(),
+            rules: PatternList::default(),
             offset_ttl: Some(month),
             idle: Some(day),
             offload_after: None,
@@ -123,7 +125,7 @@ impl Retention {
     /// Returns the rule that applies to the channel with this name.
     #[must_use]
     pub fn rule_for(&self, channel: &str) -> Option<&(String, RetentionLimits)> {
-        self.rules.iter().find(|(pattern, _)| wildcard::matches(pattern, channel))
+        self.rules.first_match(channel)
     }
 
     /// Returns the limits of the channel with this name.
@@ -201,27 +203,17 @@ impl RetentionEnforcer {
 
     /// Removes what has exceeded its limits at the cluster time `now`.
     pub async fn enforce_once(&self, retention: &MemberSettings, known: &mut RetentionCache, now: u64) {
-        let topics = self.shared_state.read(|state| view_topics(state, retention, now));
-        known.retain_only(&topics);
-        let (offloaded, local): (Vec<TopicView>, Vec<TopicView>) =
-            topics.into_iter().partition(|topic| topic.has_objects);
-
-        let mut decisions = Vec::new();
-        for topic in &local {
-            match Box::pin(known.decide(&self.messages, topic)).await {
-                Ok(decision) => decisions.push((topic, decision)),
-                Err(error) => report_failed_read(topic.own.id, &error),
-            }
-        }
+        let (decisions, offloaded) = self.decide_local_trims(retention, known, now).await;
 
         let mut operations = Vec::new();
         for (topic, decision) in decisions {
-            match trim_operations(&self.messages, topic, decision).await {
+            match trim_operations(&self.messages, &topic, decision).await {
                 Ok(trims) => operations.extend(trims),
                 Err(error) => report_failed_read(topic.own.id, &error),
             }
+            consume_budget().await;
         }
-        operations.extend(self.stale_offset_removals(retention.offset_ttl(), now));
+        operations.extend(self.stale_offset_removals(retention.offset_ttl(), now).await);
         operations.extend(self.producer_expiry(now));
         self.propose(operations).await;
 
@@ -230,11 +222,65 @@ impl RetentionEnforcer {
             self.propose(operations).await;
         }
 
-        let operations = self.shared_state.read(|state| gap_trims(state, retention, now));
+        let mut operations = Vec::new();
+        let topics = self.shared_state.scan(Kind::EventsStore);
+        topics.for_each(|view, topic| operations.extend(gap_trims(view.state(), topic, retention, now))).await;
         self.propose(operations).await;
 
-        let spared = self.shared_state.read(|state| describe_spared(state, retention, known, now));
+        let spared = self.describe_spared(retention, known, now).await;
         *self.node_status.spared_events().lock() = spared;
+    }
+
+    /// Returns the decisions that trim topics without offloaded events, and the views of the topics that have some.
+    async fn decide_local_trims(
+        &self,
+        retention: &MemberSettings,
+        known: &mut RetentionCache,
+        now: u64,
+    ) -> (Vec<(TopicView, Decision)>, Vec<TopicView>) {
+        let mut decisions = Vec::new();
+        let mut offloaded = Vec::new();
+        let mut viewed = BTreeSet::new();
+
+        let mut scan = self.shared_state.scan(Kind::EventsStore);
+        let mut slice = Some(Vec::from_iter(self.shared_state.read(|state| view_audit_trail(state, now))));
+        while let Some(topics) = slice {
+            for topic in topics {
+                viewed.extend(topic.channels().map(|channel| channel.id));
+                if topic.has_objects {
+                    offloaded.push(topic);
+                    continue;
+                }
+
+                match Box::pin(known.decide(&self.messages, &topic)).await {
+                    Ok(decision) if decision.trims.is_empty() && decision.after_split.is_none() => {}
+                    Ok(decision) => decisions.push((topic, decision)),
+                    Err(error) => report_failed_read(topic.own.id, &error),
+                }
+            }
+            slice = scan.next_slice(|view, topic| view_topic(view.state(), topic, retention, now)).await;
+        }
+
+        known.retain_only(&viewed);
+        (decisions, offloaded)
+    }
+
+    /// Returns the topics in which the most events were spared.
+    async fn describe_spared(&self, retention: &MemberSettings, known: &RetentionCache, now: u64) -> Vec<SparedEvents> {
+        let mut spared = Vec::new();
+
+        for (id, expired) in &known.spared {
+            spared.extend(self.shared_state.read(|state| {
+                let topic = state.kafka().topic_by_id(*id)?;
+                let (config, _) = retention.config(state.documents(), topic.name())?;
+                holders(state, topic, retention, &config, now)?.describe(expired)
+            }));
+            consume_budget().await;
+        }
+
+        spared.sort_by_key(|spared| Reverse(spared.events));
+        spared.truncate(MAX_REPORTED_CHANNELS);
+        spared
     }
 
     /// Returns the operations for topics with offloaded events. They share one deadline for the bucket.
@@ -244,6 +290,7 @@ impl RetentionEnforcer {
         let mut operations = Vec::new();
 
         for mut topic in topics {
+            consume_budget().await;
             if topic.partitions.len() <= MAX_EXACT_PARTITIONS
                 && clock.now() < deadline
                 && let Ok(Ok(trims)) = clock.timeout_at(deadline, known.trims(&self.messages, &topic)).await
@@ -277,15 +324,20 @@ impl RetentionEnforcer {
     }
 
     /// Returns the operations that remove stale subscriber offsets.
-    fn stale_offset_removals(&self, offset_ttl: Option<Duration>, now: u64) -> Vec<Bytes> {
+    async fn stale_offset_removals(&self, offset_ttl: Option<Duration>, now: u64) -> Vec<Bytes> {
         let Some(offset_ttl) = offset_ttl else { return Vec::new() };
         let before = time_before(now, offset_ttl);
-        self.shared_state.read(|state| {
-            let channels = state.channels(Kind::EventsStore).chain(state.audit_trail());
-            let channels = channels.flat_map(|channel| state.kafka().partition_channels(channel).chain([channel]));
-            let channels = channels.filter(|channel| channel.stale_cursors(before) > 0);
-            channels.map(|channel| Operation::RemoveStaleCursors { channel: channel.id(), before }.to_bytes()).collect()
-        })
+
+        let mut removals = Vec::new();
+        let mut check = |state: &State, topic: &Channel| {
+            let channels = state.kafka().partition_channels(topic).chain([topic]);
+            let stale = channels.filter(|channel| channel.stale_cursors(before) > 0);
+            removals.extend(stale.map(|it| Operation::RemoveStaleCursors { channel: it.id(), before }.to_bytes()));
+        };
+
+        self.shared_state.scan(Kind::EventsStore).for_each(|view, topic| check(view.state(), topic)).await;
+        self.shared_state.read(|state| state.audit_trail().map(|trail| check(state, trail)));
+        removals
     }
 }
 
@@ -302,60 +354,43 @@ fn holders<'a>(
     retention.spares_unread(topic.name(), config).then_some(Holders { state, topic, used_since })
 }
 
-/// Returns the topics in which the most events were spared.
-fn describe_spared(state: &State, retention: &MemberSettings, known: &RetentionCache, now: u64) -> Vec<SparedEvents> {
-    let describe = |(id, expired): (&ChannelId, _)| {
-        let topic = state.kafka().topic_by_id(*id)?;
-        let (config, _) = retention.config(state.documents(), topic.name())?;
-        holders(state, topic, retention, &config, now)?.describe(expired)
-    };
+/// Returns the trims for a topic's channels in which only an expired gap is left. Kafka's tools would count its offsets
+/// as records.
+fn gap_trims(state: &State, topic: &Channel, retention: &MemberSettings, now: u64) -> Vec<Bytes> {
+    let channels = || state.kafka().partition_channels(topic).chain([topic]);
+    if !channels().any(|channel| channel.kafka().is_expired_gap(now)) {
+        return Vec::new();
+    }
 
-    let mut spared: Vec<SparedEvents> = known.spared.iter().filter_map(describe).collect();
-    spared.sort_by_key(|spared| Reverse(spared.events));
-    spared.truncate(MAX_REPORTED_CHANNELS);
-    spared
-}
+    let Some((config, _)) = retention.config(state.documents(), topic.name()) else { return Vec::new() };
+    let Some(age) = retention.topic_limits(topic.name(), &config).age else { return Vec::new() };
+    let holders = holders(state, topic, retention, &config, now);
+    let copy_bounds = copies::last_removable(state, topic, &config, now);
 
-/// Returns the trims for channels in which only an expired gap is left. Kafka's tools would count its offsets as records.
-fn gap_trims(state: &State, retention: &MemberSettings, now: u64) -> Vec<Bytes> {
     let mut trims = Vec::new();
-
-    for topic in state.channels(Kind::EventsStore) {
-        let channels = || state.kafka().partition_channels(topic).chain([topic]);
-        if !channels().any(|channel| channel.kafka().is_expired_gap(now)) {
-            continue;
-        }
-
-        let Some((config, _)) = retention.config(state.documents(), topic.name()) else { continue };
-        let Some(age) = retention.topic_limits(topic.name(), &config).age else { continue };
-        let holders = holders(state, topic, retention, &config, now);
-        let copy_bounds = copies::last_removable(state, topic, &config, now);
-
-        for channel in channels().filter(|channel| channel.kafka().is_expired_gap(time_before(now, age))) {
-            // A Kafka consumer whose offset is below the start is reset, and may then skip new records.
-            let held = holders.and_then(|holders| holders.last_removable(channel));
-            let upto = held.unwrap_or(channel.next_sequence() - 1);
-            let upto = copy_bounds.get(&channel.id()).map_or(upto, |bound| upto.min(*bound));
-            if upto >= channel.start() {
-                trims.push(Operation::Trim { channel: channel.id(), upto }.to_bytes());
-            }
+    for channel in channels().filter(|channel| channel.kafka().is_expired_gap(time_before(now, age))) {
+        // A Kafka consumer whose offset is below the start is reset, and may then skip new records.
+        let held = holders.and_then(|holders| holders.last_removable(channel));
+        let upto = held.unwrap_or(channel.next_sequence() - 1);
+        let upto = copy_bounds.get(&channel.id()).map_or(upto, |bound| upto.min(*bound));
+        if upto >= channel.start() {
+            trims.push(Operation::Trim { channel: channel.id(), upto }.to_bytes());
         }
     }
     trims
 }
 
-fn view_topics(state: &State, retention: &MemberSettings, now: u64) -> Vec<TopicView> {
-    let topics = state.channels(Kind::EventsStore).filter_map(|topic| {
-        let (config, _) = retention.config(state.documents(), topic.name())?;
-        let limits = retention.topic_limits(topic.name(), &config);
-        let holders = holders(state, topic, retention, &config, now);
-        let view = TopicView::new(state, topic, limits, holders, config.max_partition_bytes().flatten(), now)?;
+fn view_topic(state: &State, topic: &Channel, retention: &MemberSettings, now: u64) -> Option<TopicView> {
+    let (config, _) = retention.config(state.documents(), topic.name())?;
+    let limits = retention.topic_limits(topic.name(), &config);
+    let holders = holders(state, topic, retention, &config, now);
+    let view = TopicView::new(state, topic, limits, holders, config.max_partition_bytes().flatten(), now)?;
 
-        Some(TopicView { copy_bounds: copies::last_removable(state, topic, &config, now), ..view })
-    });
-    let audit_trail = state.audit_trail().and_then(|trail| TopicView::new(state, trail, AUDIT_LIMITS, None, None, now));
+    Some(TopicView { copy_bounds: copies::last_removable(state, topic, &config, now), ..view })
+}
 
-    topics.chain(audit_trail).collect()
+fn view_audit_trail(state: &State, now: u64) -> Option<TopicView> {
+    TopicView::new(state, state.audit_trail()?, AUDIT_LIMITS, None, None, now)
 }
 
 /// What earlier checks have learned, so that an idle topic is not read again.
@@ -370,12 +405,10 @@ pub struct RetentionCache {
 }
 
 impl RetentionCache {
-    fn retain_only(&mut self, topics: &[TopicView]) {
-        let ids: BTreeSet<ChannelId> = topics.iter().flat_map(TopicView::channels).map(|channel| channel.id).collect();
-
+    fn retain_only(&mut self, ids: &BTreeSet<ChannelId>) {
         self.answers.retain(|id, _| ids.contains(id));
         self.spared.retain(|id, _| ids.contains(id));
-        self.lookups.retain_only(&ids);
+        self.lookups.retain_only(ids);
     }
 
     async fn trims(&mut self, messages: &MessageStore, topic: &TopicView) -> Result<Vec<Bytes>, Unavailable> {
@@ -472,7 +505,7 @@ mod tests {
             RetentionLimits { age: some(age).map(Duration::from_secs), events: some(events), bytes: some(bytes) }
         };
         let rules = [("a.*", limits(0, 5, 0)), ("a.b", limits(1, 1, 1)), ("x", limits(7, 0, 9))];
-        let rules = rules.map(|(pattern, limits)| (pattern.to_owned(), limits)).to_vec();
+        let rules = rules.map(|(pattern, limits)| (pattern.to_owned(), limits)).to_vec().into();
         let retention = Retention { defaults: limits(60, 100, 0), rules, ..Retention::default() };
         assert_eq!(retention.limits_for("a.b"), limits(60, 5, 0));
         assert_eq!(retention.limits_for("x"), limits(7, 100, 9));
@@ -486,9 +519,7 @@ mod tests {
         operations[0] = Operation::Raise { level: kubemq_broker::NEWEST_LEVEL };
         let mut state = State::default();
         let _applied = apply_next(&mut state, &operations);
-        let defaults = RetentionLimits { age: None, events: Some(1), bytes: None };
-        let retention = MemberSettings(vec![Retention { defaults, ..Retention::default() }], Vec::new());
-        let trail = &view_topics(&state, &retention, u64::MAX)[0];
+        let trail = view_audit_trail(&state, u64::MAX).unwrap();
         assert_eq!(trail.room, Some(view::Room { events: u64::MAX, bytes: Some(MAX_AUDIT_BYTES) }));
         assert_eq!(trail.expired_before, Some(time_before(u64::MAX, AUDIT_RETENTION)));
     }

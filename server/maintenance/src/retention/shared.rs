@@ -14,7 +14,7 @@ use kubemq_replica::catalog::Catalog;
 use kubemq_runtime::{Clock, Instant};
 
 use super::{Retention, RetentionLimits};
-use crate::shared_rules::rules_of_members;
+use crate::shared_rules::{self, Derived, rules_of_members};
 
 /// The kind of member document that holds a [`Retention`].
 pub const DOCUMENT: &str = "retention";
@@ -25,13 +25,14 @@ const PUBLISH_TIMEOUT: Duration = Duration::from_secs(600);
 #[derive(Clone)]
 pub struct SharedRetention {
     own: Arc<Retention>,
+    known: Arc<Derived<MemberSettings>>,
 }
 
 impl SharedRetention {
     /// Wraps the settings of this node.
     #[must_use]
     pub fn new(own: Retention) -> Self {
-        Self { own: Arc::new(own) }
+        Self { own: Arc::new(own), known: Arc::default() }
     }
 
     /// Returns the settings of this node.
@@ -48,6 +49,10 @@ impl SharedRetention {
     /// Returns the settings of this node, and of the members that have published theirs.
     #[must_use]
     pub fn known(&self, catalog: &Catalog, rules: &Rules) -> MemberSettings {
+        self.known.get(catalog, rules, &[DOCUMENT, shared_rules::DOCUMENT], || self.read_known(catalog, rules))
+    }
+
+    fn read_known(&self, catalog: &Catalog, rules: &Rules) -> MemberSettings {
         let published = match catalog.of_all_members::<Option<Retention>>(DOCUMENT) {
             Ok(published) => published,
             Err(error) => return MemberSettings(vec![self.own().clone()], vec![Arc::new(RuleSet::unknown(&error))]),
@@ -109,6 +114,7 @@ impl MemberRetention {
 }
 
 /// The settings of one or more members, and their channel rules.
+#[derive(Clone)]
 pub struct MemberSettings(pub(super) Vec<Retention>, pub(super) Vec<Arc<RuleSet>>);
 
 impl MemberSettings {
@@ -244,7 +250,7 @@ mod tests {
     fn the_highest_limit_applies_and_no_limit_beats_any() {
         let limits = |events, bytes| RetentionLimits { age: None, events, bytes };
         let one = Retention { defaults: limits(Some(5), Some(100)), idle: None, ..Retention::default() };
-        let rules = vec![("audit".to_owned(), limits(Some(90), Some(1)))];
+        let rules = vec![("audit".to_owned(), limits(Some(90), Some(1)))].into();
         let other = Retention { defaults: limits(Some(7), None), rules, ..Retention::default() };
         let members = MemberSettings(vec![one, other], Vec::new());
         assert_eq!(members.limits_for("orders"), limits(Some(7), None));
@@ -293,7 +299,7 @@ mod tests {
         };
         let default = Retention::default();
         let configured = Retention { spares_unread: false, ..Retention::default() };
-        let by_name = Retention { rules: vec![("a".to_owned(), default.defaults)], ..Retention::default() };
+        let by_name = Retention { rules: vec![("a".to_owned(), default.defaults)].into(), ..Retention::default() };
         let size = r#"{"maxBytes": 5}"#;
         let age = r#"{"maxAge": "7d"}"#;
 

@@ -16,6 +16,7 @@ use kubemq_gateway::{AsOf, Error, Gateway, Session};
 use kubemq_replica::dispatch::View;
 use kubemq_status::Sizes;
 use kubemq_status::report::ChannelActivity;
+use tokio::task::coop::consume_budget;
 
 use self::packed_times::PackedTimes;
 pub use self::reports::{ReportCache, Reports};
@@ -259,7 +260,7 @@ impl Inventory {
     /// because log entries are in the order of their times.
     pub async fn stored_before<T: Send + Sync>(&self, time: u64, mut items: Vec<(Oldest, T)>) -> Vec<T> {
         let others: Vec<_> = items.extract_if(.., |(oldest, _)| !matches!(oldest.since, Since::Entry(_))).collect();
-        items.sort_by_key(|(oldest, _)| self.age_rank(*oldest));
+        let mut items = self.sorted_by_age(items).await;
 
         let mut known_old = 0;
         while known_old < items.len() {
@@ -276,9 +277,25 @@ impl Inventory {
             if self.stored_at(item.0).await.is_some_and(|stored_at| stored_at <= time) {
                 items.push(item);
             }
+            consume_budget().await;
         }
-        items.sort_by_cached_key(|(oldest, _)| self.age_rank(*oldest));
-        items.into_iter().map(|(_, item)| item).collect()
+        self.sorted_by_age(items).await.into_iter().map(|(_, item)| item).collect()
+    }
+
+    /// Sorts an item for each of any number of channels, and lets other tasks run meanwhile.
+    async fn sorted_by_age<T: Send>(&self, items: Vec<(Oldest, T)>) -> Vec<(Oldest, T)> {
+        let mut by_rank = BTreeMap::<u64, Vec<(Oldest, T)>>::new();
+        let mut sorted = Vec::with_capacity(items.len());
+
+        for item in items {
+            by_rank.entry(self.age_rank(item.0)).or_default().push(item);
+            consume_budget().await;
+        }
+        for same_rank in by_rank.into_values() {
+            sorted.extend(same_rank);
+            consume_budget().await;
+        }
+        sorted
     }
 
     /// Returns when a message was stored in its channel, in nanoseconds since the Unix epoch. This may read the disk.

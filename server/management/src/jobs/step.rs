@@ -9,8 +9,7 @@ use std::collections::BTreeSet;
 
 use kubemq_broker::limits::MAX_CHAIN_STEPS;
 use kubemq_broker::{
-    ChannelId, DropReason, Kind, MoveItem, MoveMode, Name, Operation, OperationError, Outcome, Quota, Sequences, State,
-    Step, wildcard,
+    ChannelId, DropReason, Kind, MoveItem, MoveMode, Name, Operation, OperationError, Outcome, Sequences, State, Step,
 };
 use kubemq_gateway::Gateway;
 use kubemq_replica::Unavailable;
@@ -195,13 +194,7 @@ fn target<'a>(
 
 /// Returns the least free space among the quotas that cover the queue `to`, but not the queue `from`.
 fn quota_space(state: &State, from: ChannelId, to: &str) -> Option<u64> {
-    let from: &str = state.channel_by_id(from)?.name();
-    let covers = |quota: &Quota, name: &str| {
-        quota.limits.patterns.iter().any(|pattern| wildcard::matches(pattern.as_str(), name))
-    };
-
-    let entered = state.quotas().into_iter().filter(|quota| covers(quota, to) && !covers(quota, from));
-    entered.filter_map(|quota| Some(quota.limits.max_bytes?.saturating_sub(quota.usage.bytes))).min()
+    state.quota_space_for_move(state.channel_by_id(from)?.name(), to)
 }
 
 /// Returns the chain that moves or deletes the `reserved` messages, deletes the `prefetched` ones, and saves `progress`.

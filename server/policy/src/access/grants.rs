@@ -7,6 +7,7 @@ use kubemq_broker::{Kind, wildcard};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::pattern_list::PatternList;
 use crate::rules::{PatternError, check_channel_pattern};
 
 /// A kind of access to a channel.
@@ -113,27 +114,61 @@ fn deserialize_kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Kind, 
     parse_kind(&String::deserialize(deserializer)?).map_err(D::Error::custom)
 }
 
+/// The grants of one user or group, by pattern. Clones share them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Grants(PatternList<Rights>);
+
+/// What a grant allows on the channels of its pattern.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Rights {
+    kind: Kind,
+    actions: BTreeSet<Action>,
+}
+
+impl Rights {
+    fn allow(&self, kind: Kind, action: Action) -> bool {
+        self.kind == kind && self.actions.iter().any(|right| right.includes(action))
+    }
+}
+
+impl From<Vec<Grant>> for Grants {
+    fn from(grants: Vec<Grant>) -> Self {
+        let entry = |Grant { kind, pattern, rights }| (pattern, Rights { kind, actions: rights });
+
+        Self(grants.into_iter().map(entry).collect::<Vec<_>>().into())
+    }
+}
+
 /// What decides about the access of a user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserRights {
     /// The groups, to which the policy may give further rights.
     pub groups: Arc<[String]>,
     /// The user's own grants, and those of each of its groups.
-    pub grants: Vec<Arc<[Grant]>>,
+    pub grants: Vec<Grants>,
 }
 
 impl UserRights {
     /// Returns whether a grant allows `action` on a channel, or on all channels of a subscription with wildcards.
     pub(super) fn allows(&self, kind: Kind, channel: &str, action: Action) -> bool {
-        self.patterns(kind, action).any(|pattern| wildcard::covers(pattern, channel))
+        self.matching_patterns(kind, channel, action).any(|pattern| wildcard::covers(pattern, channel))
+    }
+
+    /// Returns whether a grant that spells out the name of a channel allows `action` on it.
+    pub(super) fn allows_by_name(&self, kind: Kind, channel: &str, action: Action) -> bool {
+        self.matching_patterns(kind, channel, action).any(|pattern| pattern == channel)
+    }
+
+    fn matching_patterns(&self, kind: Kind, channel: &str, action: Action) -> impl Iterator<Item = &str> {
+        let matching = self.grants.iter().flat_map(move |grants| grants.0.matching(channel));
+
+        matching.filter(move |(_, rights)| rights.allow(kind, action)).map(|(pattern, _)| pattern.as_str())
     }
 
     /// Returns the patterns of the grants that allow `action`.
     pub(super) fn patterns(&self, kind: Kind, action: Action) -> impl Iterator<Item = &str> {
-        self.grants
-            .iter()
-            .flat_map(|grants| grants.iter())
-            .filter(move |grant| grant.kind == kind && grant.rights.iter().any(|right| right.includes(action)))
-            .map(|grant| grant.pattern.as_str())
+        let all = self.grants.iter().flat_map(|grants| grants.0.entries());
+
+        all.filter(move |(_, rights)| rights.allow(kind, action)).map(|(pattern, _)| pattern.as_str())
     }
 }

@@ -19,7 +19,7 @@ use kubemq_broker::{Kind, wildcard};
 use kubemq_runtime::sync::Notify;
 use parking_lot::{Mutex, RwLock};
 
-pub use self::grants::{Action, Grant, GrantError, UserRights};
+pub use self::grants::{Action, Grant, GrantError, Grants, UserRights};
 pub use self::login_key::LoginKey;
 use self::records::Scope;
 pub use self::records::{MAX_COMPILED_BYTES, Matching, Policy, PolicyError};
@@ -274,7 +274,7 @@ impl Access {
 
         let is_granted = match scope {
             Scope::Channel(channel) => user.rights.allows(kind, channel, action),
-            Scope::NamedChannel(channel) => user.rights.patterns(kind, action).any(|pattern| pattern == channel),
+            Scope::NamedChannel(channel) => user.rights.allows_by_name(kind, channel, action),
             Scope::Under(prefix) => user.rights.patterns(kind, action).any(|it| wildcard::reaches_under(it, prefix)),
         };
         is_granted || policy_allows(name, Some(&user.groups))

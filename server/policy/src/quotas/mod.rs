@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kubemq_broker::{Documents, QUOTA_PREFIX, QuotaName};
 use kubemq_formats::document::{UnreadableDocument, decode_with};
+use kubemq_runtime::FixedHashMap;
 use parking_lot::RwLock;
 
 use self::spec::{EVERY_CLIENT, GROUP_PREFIX};
@@ -53,10 +54,19 @@ struct Shared {
 
 #[derive(Default)]
 struct Table {
-    /// The revisions of the documents that it was built from.
-    revisions: Vec<u64>,
-    by_client: BTreeMap<String, ClientLimits>,
-    by_group: BTreeMap<String, ClientLimits>,
+    /// The quotas that it was built from. A change touches only the clients of its own quota.
+    quotas: BTreeMap<QuotaName, KnownQuota>,
+    by_client: LimitsByName,
+    by_group: LimitsByName,
+}
+
+/// The limits of each quota that names a client or group.
+type LimitsByName = FixedHashMap<String, Vec<Arc<ClientLimits>>>;
+
+struct KnownQuota {
+    revision: u64,
+    clients: Vec<String>,
+    limits: Arc<ClientLimits>,
 }
 
 impl ClientQuotas {
@@ -73,7 +83,7 @@ impl ClientQuotas {
         let of_groups = groups.iter().filter_map(|group| table.by_group.get(group));
 
         let mut strictest = ClientLimits::default();
-        for limits in of_client.chain(of_groups) {
+        for limits in of_client.chain(of_groups).flatten() {
             strictest.restrict(limits);
         }
         strictest
@@ -81,23 +91,23 @@ impl ClientQuotas {
 
     /// Follows a change of the catalog.
     pub fn update(&self, documents: &Documents) {
-        let revisions: Vec<u64> = documents.list(QUOTA_PREFIX).map(|(_, document)| document.revision).collect();
-        if revisions == self.0.table.read().revisions {
-            return;
+        let stored = documents.list(QUOTA_PREFIX).filter_map(|(name, it)| Some((QuotaName::new(name)?, it.revision)));
+        let mut revisions: BTreeMap<QuotaName, u64> = stored.collect();
+        let mut table = self.0.table.write();
+
+        let outdated = table.quotas.iter().filter(|(name, known)| revisions.get(name) != Some(&known.revision));
+        for name in outdated.map(|(name, _)| *name).collect::<Vec<_>>() {
+            table.remove(name);
         }
 
-        let mut table = Table { revisions, ..Table::default() };
-        for (name, _) in documents.list(QUOTA_PREFIX) {
+        revisions.retain(|name, _| !table.quotas.contains_key(name));
+        for (name, revision) in revisions {
             // An unreadable quota names no client that could be stopped. The state machine still limits its channels.
-            if let Some(quota) = QuotaName::new(name)
-                && let Ok(Some(spec)) = read_quota(documents, name)
-            {
-                table.add(quota, &spec);
-            }
+            let spec = read_quota(documents, name.as_str()).ok().flatten();
+            table.add(name, revision, spec.unwrap_or_default());
         }
 
         let has_clients = !table.by_client.is_empty() || !table.by_group.is_empty();
-        *self.0.table.write() = table;
         self.0.has_clients.store(has_clients, Ordering::Release);
     }
 }
@@ -112,19 +122,39 @@ pub fn read_quota(documents: &Documents, name: &str) -> Result<Option<QuotaSpec>
 }
 
 impl Table {
-    fn add(&mut self, name: QuotaName, spec: &QuotaSpec) {
-        let limits = ClientLimits {
+    fn add(&mut self, name: QuotaName, revision: u64, spec: QuotaSpec) {
+        let limits = Arc::new(ClientLimits {
             connections: spec.max_connections.map(|max| (max, name)),
             message_rate: spec.max_send_rate.map(|max| (max, name)),
             byte_rate: spec.max_send_byte_rate.map(|max| (max, name)),
-        };
+        });
 
         for client in &spec.clients {
-            let entry = match client.strip_prefix(GROUP_PREFIX) {
-                Some(group) => self.by_group.entry(group.to_owned()),
-                None => self.by_client.entry(client.clone()),
-            };
-            entry.or_default().restrict(&limits);
+            let (by_name, client) = self.map_of(client);
+            by_name.entry(client.to_owned()).or_default().push(Arc::clone(&limits));
+        }
+        self.quotas.insert(name, KnownQuota { revision, clients: spec.clients, limits });
+    }
+
+    fn remove(&mut self, name: QuotaName) {
+        let Some(quota) = self.quotas.remove(&name) else { return };
+
+        for client in &quota.clients {
+            let (by_name, client) = self.map_of(client);
+            let Some(all) = by_name.get_mut(client) else { continue };
+
+            all.retain(|limits| !Arc::ptr_eq(limits, &quota.limits));
+            if all.is_empty() {
+                by_name.remove(client);
+            }
+        }
+    }
+
+    /// Returns the map and the key for an entry of a quota's `clients`.
+    fn map_of<'a>(&mut self, client: &'a str) -> (&mut LimitsByName, &'a str) {
+        match client.strip_prefix(GROUP_PREFIX) {
+            Some(group) => (&mut self.by_group, group),
+            None => (&mut self.by_client, client),
         }
     }
 }
@@ -138,7 +168,7 @@ mod tests {
         let quotas = ClientQuotas::default();
         let add = |name: &str, json: &str| {
             let spec = QuotaSpec::parse(&serde_json::from_str(json).unwrap()).unwrap();
-            quotas.0.table.write().add(QuotaName::new(name).unwrap(), &spec);
+            quotas.0.table.write().add(QuotaName::new(name).unwrap(), 1, spec);
         };
         add("all", r#"{"clients": ["*"], "maxConnections": 9, "maxSendRate": 100}"#);
         add("shop", r#"{"clients": ["group:shop"], "maxConnections": 2, "maxSendRate": 500}"#);
@@ -151,5 +181,15 @@ mod tests {
 
         let expected = ClientLimits { connections: limit(9, "all"), message_rate, byte_rate: None };
         assert_eq!(quotas.limits_of("group:shop", &["orders".to_owned()]), expected);
+
+        add("other", r#"{"clients": ["orders"], "maxSendByteRate": "2KiB"}"#);
+        for name in ["all", "shop", "orders"] {
+            quotas.0.table.write().remove(QuotaName::new(name).unwrap());
+        }
+        let expected = ClientLimits { byte_rate: limit(2048, "other"), ..ClientLimits::default() };
+        assert_eq!(quotas.limits_of("orders", &["shop".to_owned()]), expected);
+
+        quotas.update(&Documents::default());
+        assert!(quotas.is_empty());
     }
 }

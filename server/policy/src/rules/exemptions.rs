@@ -3,8 +3,10 @@
 //! A rule that also matches the queue that the dead letters come from is not reported. It is meant for that queue, and
 //! covers the dead-letter queue only because its pattern is wide.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use kubemq_broker::wildcard::PatternIndex;
 use kubemq_broker::{DEAD_LETTER_SUFFIX, Kind};
 
 use super::settings::{CHANNEL_PLACEHOLDER, WITHOUT};
@@ -88,8 +90,51 @@ impl<'a> Source<'a> {
             return Some(self.rule.pattern().to_owned());
         }
 
-        let (before, after) = self.template.split_once(CHANNEL_PLACEHOLDER)?;
-        overlap(self.rule.pattern(), target.pattern().strip_prefix(before)?.strip_suffix(after)?)
+        overlap(self.rule.pattern(), origins(&self.template, target)?)
+    }
+}
+
+/// Returns the pattern of the queues for which `template` names a dead-letter queue that `target` matches.
+fn origins<'a>(template: &str, target: &'a Rule) -> Option<&'a str> {
+    let (before, after) = template.split_once(CHANNEL_PLACEHOLDER)?;
+
+    target.pattern().strip_prefix(before)?.strip_suffix(after)
+}
+
+/// The rules that name dead-letter queues, indexed so that a rule is compared only with those that it may meet.
+struct Sources<'a> {
+    all: Vec<Source<'a>>,
+    /// The positions of the sources whose queue a rule matches, by its rank.
+    by_target: BTreeMap<usize, BTreeSet<usize>>,
+    /// The positions of the sources with a placeholder, by their template and pattern.
+    by_template: BTreeMap<String, PatternIndex<usize>>,
+}
+
+impl<'a> Sources<'a> {
+    fn of(rules: &RuleSet, in_force: &'a [Rule]) -> Self {
+        let all: Vec<Source<'a>> = in_force.iter().filter_map(Source::of).collect();
+        let mut by_target = BTreeMap::<usize, BTreeSet<usize>>::new();
+        let mut by_template = BTreeMap::<String, PatternIndex<usize>>::new();
+
+        for (position, source) in all.iter().enumerate() {
+            for rank in rules.ranks_of(Kind::Queue, &source.queue) {
+                by_target.entry(rank).or_default().insert(position);
+            }
+            if source.template.contains(CHANNEL_PLACEHOLDER) {
+                by_template.entry(source.template.clone()).or_default().insert(source.rule.pattern(), position);
+            }
+        }
+        Self { all, by_target, by_template }
+    }
+
+    /// Returns the sources that may have an [origin](Source::origin_for) for the rule with this rank, in their order.
+    fn candidates(&self, rank: usize, target: &Rule) -> impl Iterator<Item = &Source<'a>> {
+        let mut positions = self.by_target.get(&rank).cloned().unwrap_or_default();
+
+        for (template, patterns) in &self.by_template {
+            positions.extend(origins(template, target).into_iter().flat_map(|it| patterns.overlapping(it)));
+        }
+        positions.into_iter().map(|position| &self.all[position])
     }
 }
 
@@ -119,13 +164,15 @@ fn overlap(one: &str, other: &str) -> Option<String> {
 
 /// Returns the exemptions among the rules in force: for each rule that cannot act, one for each rule that is the cause.
 pub(super) fn find(rules: &RuleSet, in_force: &[Rule]) -> Vec<Exemption> {
-    let sources: Vec<Source<'_>> = in_force.iter().filter_map(Source::of).collect();
-    let has_exempt_setting = |rule: &&Rule| rule.spec().keys().any(|name| !NOT_EXEMPT.contains(&name.as_str()));
+    let sources = Sources::of(rules, in_force);
+    let has_exempt_setting = |rule: &Rule| rule.spec().keys().any(|name| !NOT_EXEMPT.contains(&name.as_str()));
+    let targets =
+        in_force.iter().enumerate().filter(|(_, rule)| rule.kind() == Kind::Queue && has_exempt_setting(rule));
 
     let mut found = Vec::new();
-    for target in in_force.iter().filter(|rule| rule.kind() == Kind::Queue).filter(has_exempt_setting) {
+    for (rank, target) in targets {
         let earlier = found.len();
-        found.extend(sources.iter().filter_map(|source| between(rules, source, target)));
+        found.extend(sources.candidates(rank, target).filter_map(|source| between(rules, source, target)));
 
         if found.len() == earlier {
             found.extend(of_default_queue(rules, target));
@@ -166,4 +213,41 @@ fn of_default_queue(rules: &RuleSet, target: &Rule) -> Option<Exemption> {
 fn settings_from(rules: &RuleSet, rule: &Rule, channel: &str) -> Vec<String> {
     let own = rules.explain(Kind::Queue, channel).into_iter().filter(|(.., by)| by.has_same_scope(rule));
     own.map(|(name, ..)| name.to_owned()).filter(|name| !NOT_EXEMPT.contains(&name.as_str())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use kubemq_runtime::Random;
+    use serde_json::json;
+
+    use super::super::rule::precedence;
+    use super::super::tests::random_pattern;
+    use super::*;
+
+    #[test]
+    fn the_candidates_of_a_rule_include_every_source_with_an_origin_for_it() {
+        let templates = ["{channel}.a", "b.{channel}", "a.{channel}.b", "{channel}b", "c.a"];
+        let mut meetings = 0;
+
+        for seed in 0..100 {
+            let random = Random::from_seed(seed);
+            let mut in_force = Vec::new();
+            for template in templates.into_iter().cycle().take(30) {
+                let spec = serde_json::from_value(json!({"deadLetterQueue": template})).unwrap();
+                in_force.extend(Rule::new("queues", &random_pattern(&random), spec));
+            }
+            in_force.sort_by(|one, other| precedence(one.pattern()).cmp(&precedence(other.pattern())));
+            in_force.dedup_by(|one, other| one.has_same_scope(other));
+            let sources = Sources::of(&RuleSet::default().with_file_rules(in_force.clone()), &in_force);
+
+            for (rank, target) in in_force.iter().enumerate() {
+                let meeting = |source: &Source<'_>| Some((source.rule.clone(), source.origin_for(target)?));
+                let expected: Vec<_> = sources.all.iter().filter_map(meeting).collect();
+
+                assert_eq!(sources.candidates(rank, target).filter_map(meeting).collect::<Vec<_>>(), expected);
+                meetings += expected.len();
+            }
+        }
+        assert!(meetings > 1_000, "{meetings}");
+    }
 }

@@ -184,9 +184,7 @@ impl Rule {
     }
 
     pub(super) fn matches(&self, kind: Kind, channel: &str) -> bool {
-        let is_private = || names::is_return_queue(channel) || names::is_forward_queue(channel);
-
-        self.kind == kind && wildcard::matches(&self.pattern, channel) && !is_private()
+        self.kind == kind && wildcard::matches(&self.pattern, channel) && !is_private(channel)
     }
 
     /// Returns whether both rules are for the same kind and pattern.
@@ -212,6 +210,11 @@ impl Rule {
     fn allowed(&self) -> Vec<&'static str> {
         SETTINGS.iter().filter(|(_, kinds)| kinds.contains(&self.kind)).map(|(name, _)| *name).collect()
     }
+}
+
+/// Returns whether a channel is one of the broker's own, which no rule matches.
+pub(super) fn is_private(channel: &str) -> bool {
+    names::is_return_queue(channel) || names::is_forward_queue(channel)
 }
 
 /// Sorts patterns so that the one that wins comes first: an exact name, then more literal segments, then byte order.

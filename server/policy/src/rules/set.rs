@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use kubemq_broker::{Documents, Kind, wildcard};
+use kubemq_broker::wildcard::PatternIndex;
+use kubemq_broker::{Documents, Kind};
 use kubemq_formats::document::{UnreadableDocument, decode_with};
+use kubemq_runtime::FixedHashMap;
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::DOCUMENT_PREFIX;
 use super::declared::DeclaredQueues;
 use super::exemptions::{self, Exemption};
-use super::rule::{KINDS, Rule, kind_named, precedence};
+use super::rule::{KINDS, Rule, is_private, kind_named, precedence};
 use super::settings::{Settings, WITHOUT};
 
 /// The max size of a file's rules as JSON. Each node publishes them in one catalog document.
@@ -20,7 +22,13 @@ pub const MAX_FILE_RULES_BYTES: usize = 60 << 10;
 /// The max number of channels of one kind whose settings are cached. Beyond it, the cache starts over.
 pub const MAX_CACHED_CHANNELS: usize = 16_384;
 
-type Cache = BTreeMap<Box<str>, Option<Arc<Settings>>>;
+/// The merged settings of one kind of channels.
+#[derive(Debug, Default)]
+struct Cache {
+    by_channel: FixedHashMap<Box<str>, Option<Arc<Settings>>>,
+    /// By the ranks of the matching rules. A scan of more channels than `by_channel` holds still merges them only once.
+    by_ranks: FixedHashMap<Vec<usize>, Option<Arc<Settings>>>,
+}
 
 /// An immutable set of rules, from which each channel's settings are resolved together with its current arguments.
 #[derive(Debug, Default)]
@@ -29,10 +37,14 @@ pub struct RuleSet {
     /// The rules in the catalog.
     stored: Vec<Rule>,
     unreadable: Vec<UnreadableRule>,
+    /// The positions in `unreadable` of the rules that the file does not shadow.
+    unreadable_index: PatternIndex<usize>,
     /// The revision of every rule document, including any that this version cannot read.
     revisions: Vec<u64>,
     /// The file's rules and the stored ones that they do not shadow. A rule wins over those after it.
     in_force: Vec<Rule>,
+    /// The position in `in_force` of each rule, which is its rank.
+    index: PatternIndex<usize>,
     cache: Mutex<BTreeMap<Kind, Cache>>,
     exemptions: OnceLock<Vec<Exemption>>,
     /// Shared with every set that is derived from this one.
@@ -45,6 +57,17 @@ struct UnreadableRule {
     kind: Kind,
     pattern: String,
     error: UnreadableDocument,
+}
+
+fn index_unreadable(unreadable: &[UnreadableRule], file: &[Rule]) -> PatternIndex<usize> {
+    let mut index = PatternIndex::default();
+
+    for (position, UnreadableRule { kind, pattern, .. }) in unreadable.iter().enumerate() {
+        if !file.iter().any(|rule| rule.kind() == *kind && rule.pattern() == pattern) {
+            index.insert(pattern, position);
+        }
+    }
+    index
 }
 
 /// Reads the stored rule with the name `KIND/PATTERN`.
@@ -88,11 +111,15 @@ impl RuleSet {
     }
 
     fn derive(&self, file: Vec<Rule>, stored: Vec<Rule>, unreadable: Vec<UnreadableRule>, revisions: Vec<u64>) -> Self {
-        let mut in_force: Vec<Rule> = file.iter().chain(&stored).cloned().collect();
+        let mut in_force: Vec<&Rule> = file.iter().chain(&stored).collect();
         // The sort is stable, so a file's rule stays ahead of the stored one that it shadows.
-        in_force.sort_by(|a, b| (a.kind(), precedence(a.pattern())).cmp(&(b.kind(), precedence(b.pattern()))));
+        in_force.sort_by_cached_key(|rule| (rule.kind(), precedence(rule.pattern())));
         in_force.dedup_by(|later, earlier| later.has_same_scope(earlier));
+        let in_force: Vec<Rule> = in_force.into_iter().cloned().collect();
+
         Self {
+            index: PatternIndex::of_positions(in_force.iter().map(Rule::pattern)),
+            unreadable_index: index_unreadable(&unreadable, &file),
             file,
             stored,
             unreadable,
@@ -108,7 +135,7 @@ impl RuleSet {
     pub fn unknown(error: &UnreadableDocument) -> Self {
         let for_all = |kind| UnreadableRule { kind, pattern: ">".to_owned(), error: error.clone() };
 
-        Self { unreadable: KINDS.map(for_all).into(), ..Self::default() }
+        Self::default().derive(Vec::new(), Vec::new(), KINDS.map(for_all).into(), Vec::new())
     }
 
     /// Returns the set that a node with another file has.
@@ -157,11 +184,9 @@ impl RuleSet {
     pub fn check(&self, kind: Kind, channel: &str) -> Result<(), UnreadableDocument> {
         self.declared.check(kind, channel)?;
 
-        let is_shadowed = |pattern: &str| self.file.iter().any(|rule| rule.kind() == kind && rule.pattern() == pattern);
-        let mut matching =
-            self.unreadable.iter().filter(|it| it.kind == kind && wildcard::matches(&it.pattern, channel));
+        let matching = self.unreadable_index.matching(channel).filter(|it| self.unreadable[**it].kind == kind);
 
-        matching.find(|it| !is_shadowed(&it.pattern)).map_or(Ok(()), |it| Err(it.error.clone()))
+        matching.min().map_or(Ok(()), |first| Err(self.unreadable[*first].error.clone()))
     }
 
     pub(super) fn has_unreadable(&self) -> bool {
@@ -207,39 +232,63 @@ impl RuleSet {
     }
 
     fn resolve_rules(&self, kind: Kind, channel: &str) -> Option<Arc<Settings>> {
-        if let Some(cached) = self.cache.lock().get(&kind).and_then(|cache| cache.get(channel)) {
-            return cached.clone();
-        }
-        let settings = self.merge(kind, channel).map(Arc::new);
         let mut caches = self.cache.lock();
         let cache = caches.entry(kind).or_default();
-        if cache.len() >= MAX_CACHED_CHANNELS {
-            cache.clear();
+        if let Some(cached) = cache.by_channel.get(channel) {
+            return cached.clone();
         }
+
+        if cache.by_channel.len() >= MAX_CACHED_CHANNELS {
+            cache.by_channel.clear();
+        }
+        if cache.by_ranks.len() >= MAX_CACHED_CHANNELS {
+            cache.by_ranks.clear();
+        }
+
+        let ranks = self.ranks_of(kind, channel);
+        let merged = cache.by_ranks.entry(ranks).or_insert_with_key(|ranks| self.merge(ranks).map(Arc::new));
+        let settings = merged.as_ref().map(|merged| merged.for_channel(channel));
+
         // The name has not been validated yet, so a client could fill the cache with huge ones.
         if channel.len() <= kubemq_broker::limits::MAX_NAME_BYTES {
-            cache.insert(channel.into(), settings.clone());
+            cache.by_channel.insert(channel.into(), settings.clone());
         }
         settings
     }
 
-    fn merge(&self, kind: Kind, channel: &str) -> Option<Settings> {
+    /// Returns the ranks of the rules that match a channel, starting with the one that wins.
+    pub(super) fn ranks_of(&self, kind: Kind, channel: &str) -> Vec<usize> {
+        if is_private(channel) {
+            return Vec::new();
+        }
+
+        let matching = self.index.matching(channel).copied();
+        let mut ranks: Vec<usize> = matching.filter(|rank| self.in_force[*rank].kind() == kind).collect();
+        ranks.sort_unstable();
+        ranks
+    }
+
+    fn merge(&self, ranks: &[usize]) -> Option<Settings> {
         let mut merged: Option<Settings> = None;
-        for (name, value, rule) in self.explain(kind, channel).into_iter().filter(|(name, ..)| *name != WITHOUT) {
+        for (name, value, rule) in self.settings_of(ranks).into_iter().filter(|(name, ..)| *name != WITHOUT) {
             // This cannot fail, because the rule was checked in the same way when it was created.
             rule.set(merged.get_or_insert_default(), name, value).ok();
         }
-        merged.map(|settings| settings.for_channel(channel))
+        merged
     }
 
     /// Returns each setting that a channel gets from a rule: its name, its value as written, and that rule. The
     /// `without` of every matching rule is among them.
     #[must_use]
     pub fn explain(&self, kind: Kind, channel: &str) -> Vec<(&str, &Value, &Rule)> {
+        self.settings_of(&self.ranks_of(kind, channel))
+    }
+
+    fn settings_of(&self, ranks: &[usize]) -> Vec<(&str, &Value, &Rule)> {
         let is_order = |name: &str| matches!(name, "orderBy" | "priorityBy");
         let mut settings: Vec<(&str, &Value, &Rule)> = Vec::new();
         let mut excluded: Vec<&str> = Vec::new();
-        for rule in self.in_force.iter().filter(|rule| rule.matches(kind, channel)) {
+        for rule in ranks.iter().map(|rank| &self.in_force[*rank]) {
             for (name, value) in rule.spec().iter().filter(|(name, _)| !excluded.contains(&name.as_str())) {
                 let is_set = settings.iter().any(|(known, ..)| known == name || is_order(known) && is_order(name));
                 if !is_set || name == WITHOUT {

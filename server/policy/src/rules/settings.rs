@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kubemq_broker::Kind;
 use kubemq_broker::limits::MAX_NAME_BYTES;
-use kubemq_broker::{Kind, wildcard};
 use kubemq_formats::Message;
 use kubemq_formats::names::{default_dead_letter_queue, forward_queue};
 use kubemq_proto::validate::MANAGEMENT_CHANNEL;
@@ -18,6 +18,7 @@ use super::arguments::{Priorities, ReadyBounds};
 use super::delivery::{DeliveryLimits, Rate};
 use super::rule::{check_pattern, precedence};
 use crate::filter::Filter;
+use crate::pattern_list::PatternList;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -143,7 +144,7 @@ pub struct Settings {
     /// Whether the queue was declared to move every message that dies to its forward queue.
     pub forwards: bool,
     /// `filters` by group pattern. A filter wins over those after it.
-    filters: Vec<(String, Arc<Filter>)>,
+    filters: PatternList<Arc<Filter>>,
 }
 
 /// Whether a subscriber's start position or its saved offset wins.
@@ -301,8 +302,8 @@ impl Settings {
     #[must_use]
     pub fn filter_for(&self, group: &str) -> Option<&Arc<Filter>> {
         let is_chosen = !group.is_empty() && !group.starts_with(OWNER_GROUP_PREFIX);
-        let applies = |pattern: &str| is_chosen && wildcard::matches(pattern, group);
-        self.filters.iter().find(|(pattern, _)| applies(pattern)).map(|(_, filter)| filter)
+
+        self.filters.first_match(group).filter(|_| is_chosen).map(|(_, filter)| filter)
     }
 
     /// Parses the setting `name` of the rule with this `kind` and `pattern`. The error says which values are allowed.
@@ -358,13 +359,16 @@ impl Settings {
 
     /// Fills in the channel's name. If the dead-letter queue's name would be too long, the end of the channel's name is
     /// left out.
-    pub(super) fn for_channel(mut self, channel: &str) -> Self {
-        self.dead_letter_queue = self.dead_letter_queue.map(|template| {
-            let room = MAX_NAME_BYTES + CHANNEL_PLACEHOLDER.len() - template.len();
-            let channel = channel.get(..channel.floor_char_boundary(room)).unwrap_or_default();
-            template.replace(CHANNEL_PLACEHOLDER, channel.trim_end_matches('.')).into()
-        });
-        self
+    pub(super) fn for_channel(self: &Arc<Self>, channel: &str) -> Arc<Self> {
+        let Some(template) = self.dead_letter_queue.as_ref().filter(|it| it.contains(CHANNEL_PLACEHOLDER)) else {
+            return Arc::clone(self);
+        };
+
+        let room = MAX_NAME_BYTES + CHANNEL_PLACEHOLDER.len() - template.len();
+        let channel = channel.get(..channel.floor_char_boundary(room)).unwrap_or_default();
+        let queue = template.replace(CHANNEL_PLACEHOLDER, channel.trim_end_matches('.'));
+
+        Arc::new(Self { dead_letter_queue: Some(queue.into()), ..Self::clone(self) })
     }
 }
 
@@ -490,7 +494,7 @@ fn backoff(value: &Value) -> Result<Backoff, String> {
     }
 }
 
-fn filters(value: &Value) -> Result<Vec<(String, Arc<Filter>)>, String> {
+fn filters(value: &Value) -> Result<PatternList<Arc<Filter>>, String> {
     let Value::Object(by_group) = value else {
         return Err(format!("{value} is not of the form {{GROUP: {{tags.NAME: VALUE}}}}"));
     };
@@ -508,5 +512,5 @@ fn filters(value: &Value) -> Result<Vec<(String, Arc<Filter>)>, String> {
         filters.push((group.clone(), Arc::new(filter)));
     }
     filters.sort_by(|(one, _), (other, _)| precedence(one).cmp(&precedence(other)));
-    Ok(filters)
+    Ok(filters.into())
 }

@@ -1,6 +1,7 @@
 use std::time::Duration;
 
 use kubemq_broker::{ARGUMENTS_DOCUMENT, BatchView, Effect, Operation};
+use kubemq_runtime::Random;
 use serde_json::{Value, json};
 
 use super::*;
@@ -36,6 +37,59 @@ fn rules_merge_setting_by_setting_and_the_most_specific_wins() {
     let expected =
         [("maxMessages", "a.b"), ("maxAge", "*.b"), ("priorityBy", "*.b"), ("maxBytes", ">"), ("maxReceiveCount", ">")];
     assert_eq!(explained, expected);
+}
+
+fn random_name(random: &Random, tokens: &[&str]) -> String {
+    let token = |_| tokens[usize::try_from(random.below(tokens.len() as u64)).unwrap()];
+
+    (0..=random.below(3)).map(token).collect::<Vec<_>>().join(".")
+}
+
+pub(super) fn random_pattern(random: &Random) -> String {
+    match random.below(20) {
+        0 => ">".to_owned(),
+        1..6 => random_name(random, &["a", "b", "c", "*"]) + ".>",
+        _ => random_name(random, &["a", "b", "c", "*"]),
+    }
+}
+
+#[test]
+fn the_index_gives_each_setting_to_the_rule_that_a_plain_search_finds() {
+    let kinds = [Kind::Queue, Kind::EventsStore];
+    let names = ["maxMessages", "maxBytes"];
+
+    for seed in 0..200 {
+        let random = Random::from_seed(seed);
+        let random_rule = |value: usize| {
+            let name = names[usize::from(random.below(2) == 0)];
+            rule(kinds[value % 2].name(), &random_pattern(&random), json!({name: value})).unwrap()
+        };
+        let mut all: Vec<Rule> = (1..40).map(random_rule).collect();
+        let set = RuleSet::default().with_file_rules(all[..30].to_vec());
+        // The last stored rule of a scope replaces the others, and the first one in the file shadows it.
+        let set = all[30..].iter().rev().fold(set, |set, stored| set.with_stored_rule(stored));
+        let mut scopes = std::collections::BTreeSet::new();
+        all.retain(|rule| scopes.insert((rule.kind(), rule.pattern().to_owned())));
+
+        for kind in kinds.into_iter().cycle().take(60) {
+            let channel = random_name(&random, &["a", "b", "c", "d"]);
+            let expected = names.map(|name| {
+                let matching = all.iter().filter(|it| it.matches(kind, &channel) && it.spec().contains_key(name));
+                matching.min_by_key(|it| super::rule::precedence(it.pattern()))?.spec()[name].as_u64()
+            });
+
+            let settings = set.resolve(kind, &channel).unwrap_or_default();
+            assert_eq!([settings.max_messages, settings.max_bytes], expected, "seed {seed}, channel {channel}");
+        }
+    }
+}
+
+#[test]
+fn channels_with_the_same_rules_share_their_settings() {
+    let rules = queues(&[("a.*", json!({"maxMessages": 1}))]);
+    let resolve = |queue| rules.resolve(Kind::Queue, queue).unwrap();
+
+    assert!(Arc::ptr_eq(&resolve("a.b"), &resolve("a.c")));
 }
 
 #[test]

@@ -48,8 +48,8 @@ use kubemq_runtime::FixedHashMap;
 use kubemq_runtime::sync::Notify;
 use parking_lot::Mutex;
 
-pub use self::api::DueTimers;
 pub(crate) use self::api::Eviction;
+pub use self::api::{ChannelScan, DueTimers};
 use self::controls::{Controls, Takeover};
 use self::drops::Drops;
 use self::evicted::BlockRequests;

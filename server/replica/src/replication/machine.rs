@@ -6,8 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use kubemq_broker::{
-    Applied, BatchOutcome, BatchResponse, BatchView, Channel, Documents, Effect, Kind, Operation, ReferencedRange,
-    State,
+    Applied, BatchOutcome, BatchResponse, BatchView, Documents, Effect, Operation, ReferencedRange, State,
 };
 use kubemq_policy::quotas::ClientQuotas;
 use kubemq_policy::rules::Rules;
@@ -183,17 +182,7 @@ impl StateMachine for Machine {
     }
 
     fn live_bytes(&self) -> Option<u64> {
-        // The size of the delayed messages is not recorded, so they count with the channel's mean size.
-        let of_channel = |channel: &Channel| {
-            let totals = channel.totals();
-            let delayed_bytes = totals.delayed * (totals.sent_bytes / totals.sent.max(1));
-            channel.unpacked_stored_bytes() + channel.packs().stored_bytes() + delayed_bytes
-        };
-
-        Some(
-            self.shared_state
-                .read(|state| Kind::ALL.into_iter().flat_map(|kind| state.channels(kind)).map(of_channel).sum()),
-        )
+        Some(self.shared_state.read(State::live_bytes))
     }
 
     fn reject_sends(&self) -> RejectSends {

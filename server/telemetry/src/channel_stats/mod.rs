@@ -1,12 +1,11 @@
 //! The statistics of all channels, for a scrape.
 //!
-//! They are read under the dispatcher's lock, which every message waits for, and a node may have a million channels.
+//! They are read in slices under the dispatcher's lock, which every message waits for, and a node may have a million channels.
 //! That is why this part of the metrics is in the optimized crate.
 
 mod sums;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_broker::{Channel, DropReason, Kind, Totals};
@@ -123,23 +122,23 @@ pub struct StateStats {
 
 impl StateStats {
     /// Reads the statistics and updates the sums.
-    pub fn read(gateway: &Gateway, sums: &mut ChannelSums) -> Self {
-        let now = gateway.time().now().0;
-        gateway.state().view(|view| {
-            let mut lags = SubscriberLags::new();
-            Self {
-                queues: read_channels(view, Kind::Queue, now, &mut sums.queues, &mut lags),
-                events_store: read_channels(view, Kind::EventsStore, now, &mut sums.events_store, &mut lags),
-                drops: view.drops().map(|(queue, reason, count)| (queue.to_owned(), reason, count)).collect(),
-                lags,
-                traffic: read_traffic(view, gateway),
-                channels: view.state().channel_count(),
-                timers: view.state().timer_count(),
-                index_memory: view.state().index_bytes(),
-                in_flight: view.in_flight().0 as u64,
-                polls: view.polls() as u64,
-                prefetched_events: view.waiting_events() as u64,
-            }
+    pub async fn read(gateway: &Gateway, sums: &mut ChannelSums) -> Self {
+        let mut lags = SubscriberLags::new();
+        let queues = read_channels(gateway, Kind::Queue, &mut sums.queues, &mut lags).await;
+        let events_store = read_channels(gateway, Kind::EventsStore, &mut sums.events_store, &mut lags).await;
+
+        gateway.state().view(|view| Self {
+            queues,
+            events_store,
+            drops: view.drops().map(|(queue, reason, count)| (queue.to_owned(), reason, count)).collect(),
+            lags,
+            traffic: read_traffic(view, gateway),
+            channels: view.state().channel_count(),
+            timers: view.state().timer_count(),
+            index_memory: view.state().index_bytes(),
+            in_flight: view.in_flight().0 as u64,
+            polls: view.polls() as u64,
+            prefetched_events: view.waiting_events() as u64,
         })
     }
 
@@ -151,6 +150,7 @@ impl StateStats {
         for stats in self.queues.values_mut() {
             for UncountedQueue { mut backlog, in_flight, has_waiting_poll } in std::mem::take(&mut stats.uncounted) {
                 backlog.count_keys(gateway.inspector()).await;
+                tokio::task::coop::consume_budget().await;
                 let counts = backlog.counts(in_flight);
 
                 stats.behind_key += counts.behind_key;
@@ -163,75 +163,73 @@ impl StateStats {
     }
 }
 
-/// Returns the channels of one kind with their labels. Server-named queues share one, and take none from other queues.
-fn labeled_channels<'a>(view: &'a View<'_>, kind: Kind) -> impl Iterator<Item = (&'a str, &'a Channel)> {
-    let mut named = 0;
-
-    view.state().channels(kind).map(move |channel| {
-        let label: &str = if kind == Kind::Queue { queue_label(channel.name()) } else { channel.name() };
-        named += usize::from(label != TEMPORARY);
-        (if named <= MAX_LABELED_CHANNELS || label == TEMPORARY { label } else { OTHER_LABEL }, channel)
-    })
-}
-
-fn read_channels(
-    view: &View<'_>,
+/// Returns the statistics of one kind by label. Server-named queues share one label, and take none from other queues.
+async fn read_channels(
+    gateway: &Gateway,
     kind: Kind,
-    now: u64,
     sums: &mut Sums<4>,
     all_lags: &mut SubscriberLags,
 ) -> BTreeMap<String, ChannelStats> {
-    let others: Arc<str> = OTHER_LABEL.into();
-    let temporary: Arc<str> = TEMPORARY.into();
-    sums.update(labeled_channels(view, kind).map(|(label, channel)| {
-        let Totals { expired, dead_lettered, redelivered, .. } = *channel.totals();
-        let label = match label {
-            OTHER_LABEL => &others,
-            TEMPORARY => &temporary,
-            _ => channel.name(),
-        };
-        (
-            Arc::clone(channel.name()),
-            Arc::clone(label),
-            [expired, dead_lettered, redelivered, channel.packs().compacted()],
-        )
-    }));
+    let now = gateway.time().now().0;
     let mut all = BTreeMap::<String, ChannelStats>::new();
-    for (name, channel) in labeled_channels(view, kind) {
-        // Look up first, to avoid allocating the name when the entry already exists.
-        let stats = match all.get_mut(name) {
+    let mut named = 0;
+
+    sums.start_scrape();
+    let scan = gateway.state().scan(kind).for_each(|view, channel| {
+        let label: &str = if kind == Kind::Queue { queue_label(channel.name()) } else { channel.name() };
+        named += usize::from(label != TEMPORARY);
+        let label = if named <= MAX_LABELED_CHANNELS || label == TEMPORARY { label } else { OTHER_LABEL };
+
+        let Totals { expired, dead_lettered, redelivered, .. } = *channel.totals();
+        sums.add(channel.name(), label, [expired, dead_lettered, redelivered, channel.packs().compacted()]);
+
+        // Look up first, to avoid allocating the label when the entry already exists.
+        let stats = match all.get_mut(label) {
             Some(stats) => stats,
-            None => all.entry(name.to_owned()).or_default(),
+            None => all.entry(label.to_owned()).or_default(),
         };
-        stats.delayed += channel.totals().delayed;
-        stats.waiting += channel.waiting();
-        stats.sizes.add(Sizes::of(channel));
-        stats.paused += u64::from(view.is_paused(channel.id()));
+        stats.add(view, channel, now);
+        if kind == Kind::EventsStore {
+            stats.add_subscribers(view, channel, label, all_lags);
+        }
+    });
+    scan.await;
+    sums.finish_scrape();
+
+    for (label, stats) in &mut all {
+        [stats.expired, stats.dead_lettered, stats.redelivered, stats.compacted] = sums.for_label(label);
+    }
+    all
+}
+
+impl ChannelStats {
+    fn add(&mut self, view: &View<'_>, channel: &Channel, now: u64) {
+        self.delayed += channel.totals().delayed;
+        self.waiting += channel.waiting();
+        self.sizes.add(Sizes::of(channel));
+        self.paused += u64::from(view.is_paused(channel.id()));
 
         let backlog = Backlog::of(view, channel, now);
-        stats.backing_off += backlog.backing_off;
-        stats.paused_keys += backlog.paused_keys;
+        self.backing_off += backlog.backing_off;
+        self.paused_keys += backlog.paused_keys;
         if backlog.has_keys() || backlog.is_restricted() {
             let in_flight = view.in_flight_count(channel.id());
             let has_waiting_poll = view.has_waiting_poll(channel.id());
-            stats.uncounted.push(UncountedQueue { backlog, in_flight, has_waiting_poll });
+            self.uncounted.push(UncountedQueue { backlog, in_flight, has_waiting_poll });
         }
+    }
 
-        if kind == Kind::EventsStore {
-            stats.subscribers += view.subscriber_count(channel.name()) as u64;
-            add_lags(all_lags, name, lags(channel));
-            for partition in view.state().kafka().partitions(channel).filter(|it| it.channel().is_partition()) {
-                let partition_name: &str = partition.channel().name();
-                stats.subscribers += view.subscriber_count(partition_name) as u64;
-                let label = if name == OTHER_LABEL { OTHER_LABEL } else { partition_name };
-                add_lags(all_lags, label, partition_lags(&partition));
-            }
+    fn add_subscribers(&mut self, view: &View<'_>, topic: &Channel, label: &str, all_lags: &mut SubscriberLags) {
+        self.subscribers += view.subscriber_count(topic.name()) as u64;
+        add_lags(all_lags, label, lags(topic));
+
+        for partition in view.state().kafka().partitions(topic).filter(|it| it.channel().is_partition()) {
+            let partition_name: &str = partition.channel().name();
+            self.subscribers += view.subscriber_count(partition_name) as u64;
+            let label = if label == OTHER_LABEL { OTHER_LABEL } else { partition_name };
+            add_lags(all_lags, label, partition_lags(&partition));
         }
     }
-    for (name, stats) in &mut all {
-        [stats.expired, stats.dead_lettered, stats.redelivered, stats.compacted] = sums.for_label(name);
-    }
-    all
 }
 
 fn read_traffic(view: &View<'_>, gateway: &Gateway) -> TrafficCounts {

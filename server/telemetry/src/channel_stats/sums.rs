@@ -16,29 +16,52 @@ use super::{MAX_LABELED_CHANNELS, OTHER_LABEL};
 pub struct Sums<const N: usize> {
     /// The sums, by label.
     by_label: BTreeMap<Arc<str>, [u64; N]>,
-    /// Each channel's counters at the last scrape. Channels with only zeros are omitted.
-    last: BTreeMap<Arc<str>, [u64; N]>,
+    /// Each channel's counters, and the scrape that last saw them. Channels with only zeros are omitted.
+    last: BTreeMap<Arc<str>, ([u64; N], u64)>,
+    /// The number of the current scrape.
+    scrape: u64,
 }
 
 impl<const N: usize> Default for Sums<N> {
     fn default() -> Self {
-        Self { by_label: BTreeMap::new(), last: BTreeMap::new() }
+        Self { by_label: BTreeMap::new(), last: BTreeMap::new(), scrape: 0 }
     }
 }
 
 impl<const N: usize> Sums<N> {
     /// Adds the increases of all existing channels, each given with its label.
     pub fn update(&mut self, channels: impl Iterator<Item = (Arc<str>, Arc<str>, [u64; N])>) {
-        let before = std::mem::take(&mut self.last);
-        for (channel, by_label, counters) in channels.filter(|(_, _, counters)| *counters != [0; N]) {
-            let last = before.get(&channel).copied().unwrap_or([0; N]);
-            let sums = self.by_label.entry(by_label).or_insert([0; N]);
-            for ((sum, count), last) in sums.iter_mut().zip(counters).zip(last) {
-                // A lower count means that the channel was recreated and restarted from zero.
-                *sum += if count >= last { count - last } else { count };
-            }
-            self.last.insert(channel, counters);
+        self.start_scrape();
+        channels.for_each(|(channel, label, counters)| self.add(&channel, &label, counters));
+        self.finish_scrape();
+    }
+
+    /// Starts an update in steps. One that is never finished does no harm.
+    pub(super) fn start_scrape(&mut self) {
+        self.scrape += 1;
+    }
+
+    /// Adds the increases of one channel.
+    pub(super) fn add(&mut self, channel: &Arc<str>, label: &str, counters: [u64; N]) {
+        if counters == [0; N] {
+            return;
         }
+
+        let (last, _) = self.last.insert(Arc::clone(channel), (counters, self.scrape)).unwrap_or(([0; N], 0));
+        let sums = match self.by_label.get_mut(label) {
+            Some(sums) => sums,
+            None => self.by_label.entry(label.into()).or_insert([0; N]),
+        };
+        for ((sum, count), last) in sums.iter_mut().zip(counters).zip(last) {
+            // A lower count means that the channel was recreated and restarted from zero.
+            *sum += if count >= last { count - last } else { count };
+        }
+    }
+
+    /// Forgets the channels that this scrape has not added.
+    pub(super) fn finish_scrape(&mut self) {
+        self.last.retain(|_, (_, scrape)| *scrape == self.scrape);
+
         if self.by_label.len() > 2 * MAX_LABELED_CHANNELS {
             let last = &self.last;
             self.by_label.retain(|name, _| [OTHER_LABEL, TEMPORARY].contains(&&**name) || last.contains_key(name));

@@ -58,7 +58,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Returns the retention policy of the channels.
 pub(super) fn retention() -> Retention {
     let trail = RetentionLimits { events: Some(RETAINED_EVENTS), ..RetentionLimits::default() };
-    Retention { rules: vec![(CHANNELS[TRAIL].to_owned(), trail)], ..Retention::default() }
+    Retention { rules: vec![(CHANNELS[TRAIL].to_owned(), trail)].into(), ..Retention::default() }
 }
 
 /// Returns all clients of stored events.

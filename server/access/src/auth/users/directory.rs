@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use kubemq_broker::{Documents, Kind};
-use kubemq_policy::access::{Access, Action, Grant, LoginKey, UserRights};
+use kubemq_policy::access::{Access, Action, Grant, Grants, LoginKey, UserRights};
 use kubemq_replica::catalog::{USER_GROUP_PREFIX, USER_PREFIX};
 use kubemq_runtime::sync::watch;
 use parking_lot::RwLock;
@@ -64,7 +64,7 @@ pub struct StoredUserGroup {
 pub(super) struct Account {
     pub(super) name: Arc<str>,
     pub(super) groups: Arc<[String]>,
-    grants: Arc<[Grant]>,
+    grants: Grants,
     pub(super) current: Arc<KnownPassword>,
     previous: Option<Arc<KnownPassword>>,
 }
@@ -115,7 +115,7 @@ impl Account {
 }
 
 type Accounts = BTreeMap<Arc<str>, Arc<Account>>;
-type GroupGrants = BTreeMap<String, Arc<[Grant]>>;
+type GroupGrants = BTreeMap<String, Grants>;
 
 /// The stored users and groups, and the documents that they were read from.
 #[derive(Default)]
@@ -137,7 +137,7 @@ impl Directory {
     pub(super) fn new(access: Access, admin: Option<Verifiers>) -> Self {
         let admin = admin.map(|verifiers| {
             let every_right = |kind| Grant { kind, pattern: ">".to_owned(), rights: Action::ALL.into() };
-            let grants = Kind::ALL.map(every_right).into();
+            let grants = Vec::from(Kind::ALL.map(every_right)).into();
             let current = KnownPassword::new(verifiers);
 
             Arc::new(Account { name: ADMIN.into(), groups: Arc::default(), grants, current, previous: None })
@@ -223,7 +223,7 @@ fn read_groups(documents: &Documents, before: &Stored) -> GroupGrants {
     let mut groups = GroupGrants::new();
     for (name, document) in documents.list(USER_GROUP_PREFIX) {
         if before.documents.get(&format!("{USER_GROUP_PREFIX}{name}")) == Some(document) {
-            groups.extend(before.groups.get(name).map(|grants| (name.to_owned(), Arc::clone(grants))));
+            groups.extend(before.groups.get(name).map(|grants| (name.to_owned(), grants.clone())));
         } else if let Ok(group) = serde_json::from_slice::<StoredUserGroup>(&document.value) {
             groups.insert(name.to_owned(), group.grants.into());
         }

@@ -57,6 +57,9 @@ pub(super) fn check_state(state: &mut State, model: &Model) {
     let counted: Vec<_> = model.quotas.iter().map(|(name, limits)| (*name, model.usage(limits))).collect();
     assert_eq!(quotas, counted, "the usage of quotas");
 
+    let live_bytes: u64 = Kind::ALL.into_iter().flat_map(|kind| state.channels(kind)).map(|it| it.live_bytes()).sum();
+    assert_eq!(state.live_bytes(), live_bytes, "the running sum of live bytes");
+
     for kind in Kind::ALL {
         let listed: Vec<&str> = state.channels(kind).map(|channel| &**channel.name()).collect();
         let expected: Vec<&str> =

@@ -54,10 +54,11 @@ impl Packer {
     /// Runs a pass for each topic that needs one.
     pub async fn compact_once(&self, members: &MemberSettings, progress: &mut Progress) {
         let status = self.node_status.packing();
-        let topics: Vec<Compacted> = self.shared_state.read(|state| {
-            let topics = state.channels(Kind::EventsStore).filter(|topic| topic.first_sequence().is_some());
-            topics.filter_map(|topic| Compacted::of(state, topic, members)).collect()
+        let scan = self.shared_state.scan(Kind::EventsStore).filter_map(|view, topic| {
+            topic.first_sequence()?;
+            Compacted::of(view.state(), topic, members)
         });
+        let topics = scan.await;
 
         let mut due = Vec::new();
         for compacted in topics {

@@ -154,7 +154,7 @@ impl Packer {
 
     /// Uploads some objects of each topic that is due, two at a time.
     pub async fn offload_once(&self, settings: &MemberSettings) -> Round {
-        let uploads = self.due_for_offloading(settings);
+        let uploads = self.due_for_offloading(settings).await;
         *self.offloading.uploading.lock() = uploads.iter().map(|upload| upload.topic.id).collect();
 
         let queue = Mutex::new(uploads);

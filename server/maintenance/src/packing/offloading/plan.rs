@@ -70,7 +70,7 @@ impl Group {
 
 impl Packer {
     /// Returns the next uploads with the oldest last, and records their topics in the status.
-    pub(super) fn due_for_offloading(&self, settings: &MemberSettings) -> Vec<Upload> {
+    pub(super) async fn due_for_offloading(&self, settings: &MemberSettings) -> Vec<Upload> {
         let now = self.time.now().0;
         let needs_space = self.space.is_short_of_disk();
         let mut options = self.offloading.options;
@@ -79,10 +79,13 @@ impl Packer {
             options.min_object_bytes = 0;
         }
 
-        let mut uploads: Vec<Upload> = self.shared_state.read(|state| {
-            let topics = state.channels(Kind::EventsStore).filter(|topic| local_pack_count(topic) > 0);
-            topics.flat_map(|topic| Self::uploads_of(state, topic, settings, &options, now, needs_space)).collect()
+        let mut uploads = Vec::new();
+        let scan = self.shared_state.scan(Kind::EventsStore).for_each(|view, topic| {
+            if local_pack_count(topic) > 0 {
+                uploads.extend(Self::uploads_of(view.state(), topic, settings, &options, now, needs_space));
+            }
         });
+        scan.await;
         uploads.sort_by_key(|upload| Reverse(upload.packs[0].summary.last_body));
 
         let status = self.node_status.packing();

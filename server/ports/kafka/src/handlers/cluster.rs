@@ -39,7 +39,7 @@ pub(super) fn describe(context: &Context<'_>, request: &DescribeClusterRequest) 
 }
 
 /// Like Kafka, it describes this node's replicas and leaves out partitions that do not exist.
-pub(super) fn log_dirs(session: &KafkaSession, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
+pub(super) async fn log_dirs(session: &KafkaSession, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
     let wants_all = request.topics.is_none();
     let mut wanted = BTreeMap::<String, BTreeSet<i32>>::new();
     for TopicPartitions { topic, partitions } in request.topics.unwrap_or_default() {
@@ -47,7 +47,7 @@ pub(super) fn log_dirs(session: &KafkaSession, request: DescribeLogDirsRequest) 
     }
 
     let mut topics = Vec::new();
-    for (name, sizes) in session.metadata().partition_sizes() {
+    for (name, sizes) in session.metadata().partition_sizes().await {
         let is_wanted = |index: &i32| wants_all || wanted.get(&name).is_some_and(|indexes| indexes.contains(index));
         let partitions: Vec<LogDirPartition> = (0..)
             .zip(sizes)

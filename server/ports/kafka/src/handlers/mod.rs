@@ -145,7 +145,7 @@ pub(crate) async fn handle(context: &Context<'_>, header: &Header, request: Requ
         Request::AlterConfigs(request) => respond!(configs::replace(kafka, request)),
         Request::IncrementalAlterConfigs(request) => respond!(configs::edit(kafka, request)),
         Request::DescribeCluster(request) => Response::new(header, &cluster::describe(context, &request)),
-        Request::DescribeLogDirs(request) => Response::new(header, &cluster::log_dirs(kafka, request)),
+        Request::DescribeLogDirs(request) => Response::new(header, &cluster::log_dirs(kafka, request).await),
         Request::DescribeAcls(_) => Response::new(header, &unsupported::describe_acls()),
         Request::CreateAcls(request) => Response::new(header, &unsupported::create_acls(&request)),
         Request::DeleteAcls(request) => Response::new(header, &unsupported::delete_acls(&request)),

@@ -1,9 +1,13 @@
 //! Metadata: the addresses of the nodes, and which topics exist.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use futures_util::future::join;
 use kubemq_broker::{Channel, ChannelId, Documents, Kind, Name, Operation, OperationError, Outcome, SetTopic, State};
 use kubemq_gateway::validate;
 use kubemq_policy::access::Action;
+use kubemq_replica::dispatch::View;
 
 use super::broker_ids::{self, BrokerIds};
 use super::{Kafka, KafkaSession, accepted, unknown_partition};
@@ -136,14 +140,21 @@ impl KafkaMetadata<'_> {
         self.kafka.barrier(ErrorCode::LeaderNotAvailable).await?;
 
         let epochs = self.kafka.reader().epochs();
-        let mut topics: Vec<Topic> = self
-            .kafka
-            .read(|state| state.channels(Kind::EventsStore).map(|topic| describe(state, topic, &epochs)).collect());
+        Ok(self.visible_topics(|state, topic| describe(state, topic, &epochs)).await)
+    }
 
+    /// Returns what `read` makes of each topic that the caller may see, by name.
+    pub(super) async fn visible_topics<T>(self, read: impl Fn(&State, &Channel) -> T) -> Vec<T> {
+        let named = |view: &View<'_>, topic: &Channel| Some((Arc::clone(topic.name()), read(view.state(), topic)));
         // One name that Kafka does not allow stops kafka-python's subscriptions by pattern, and some of Kafka's tools.
-        topics.retain(|topic| is_valid_in_kafka(&topic.name) && self.kafka.may_see(&topic.name));
-        topics.sort_unstable_by(|one, other| one.name.cmp(&other.name));
-        Ok(topics)
+        let is_visible = |name: &str| is_valid_in_kafka(name) && self.kafka.may_see(name);
+
+        let mut by_name = BTreeMap::new();
+        let mut scan = self.kafka.service.shared_state.scan(Kind::EventsStore);
+        while let Some(topics) = scan.next_slice(named).await {
+            by_name.extend(topics.into_iter().filter(|(name, _)| is_visible(name)));
+        }
+        by_name.into_values().collect()
     }
 
     /// Describes the topic with this id.

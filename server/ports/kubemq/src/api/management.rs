@@ -113,6 +113,7 @@ impl Api<'_> {
             let sizes = ListedSizes { bytes: channel.sizes.original, stored_bytes: channel.sizes.stored };
             let sizes = (extras.sizes && kind.is_stored()).then_some(sizes);
             listed.push(ListedChannel { obstacles, sizes, ..ListedChannel::stored(kind, channel) });
+            tokio::task::coop::consume_budget().await;
         }
         listed.extend(channels.pubsub.iter().map(|channel| ListedChannel::pubsub(kind, channel)));
 

@@ -7,6 +7,7 @@
 mod failover;
 mod index;
 mod queues;
+mod scan;
 mod subscribers;
 
 use std::sync::Arc;
@@ -21,6 +22,7 @@ pub(crate) use self::index::Eviction;
 use self::index::IndexBlocks;
 pub use self::queues::DueTimers;
 use self::queues::Queues;
+pub use self::scan::ChannelScan;
 use self::subscribers::Subscribers;
 use super::wakeups::ReadClock;
 use super::{Core, SharedState, View};

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use kubemq_broker::{ChannelId, Documents, Feature, State};
+use kubemq_broker::{ChannelId, Documents, Feature, Kind, State};
 use kubemq_policy::rules::Rules;
 use kubemq_runtime::Clock;
 use kubemq_runtime::sync::{SyncArc, watch};
 
-use crate::dispatch::{ChannelWatch, SharedState, View};
+use crate::dispatch::{ChannelScan, ChannelWatch, SharedState, View};
 use crate::replication::leadership::Leadership;
 use crate::replication::reads::index::IndexLookup;
 use crate::replication::reads::store::MessageStore;
@@ -52,6 +52,12 @@ impl StateReader {
     /// Reads this node's copy of the state together with its deliveries, polls and subscribers.
     pub fn view<T>(&self, read: impl FnOnce(&View<'_>) -> T) -> T {
         self.0.shared_state.view(read)
+    }
+
+    /// Starts a scan of this node's copy of the channels of a kind.
+    #[must_use]
+    pub fn scan(&self, kind: Kind) -> ChannelScan<'_> {
+        self.0.shared_state.scan(kind)
     }
 
     /// Waits until a channel does not exist on this node. It is cancel safe.

@@ -11,14 +11,18 @@ async fn log_directories_have_the_stored_size_of_partitions_and_the_overview_the
     let fixture = Fixture::new(2).await;
     fixture.fill(0, 300).await;
     fixture.fill(1, 100).await;
-    let stored = || fixture.kafka.metadata().partition_sizes().remove(0).1;
-    let before = stored();
+    let stored = async || fixture.kafka.metadata().partition_sizes().await.remove(0).1;
+    let before = stored().await;
 
     fixture.pack().await;
 
     let overview = fixture.overview().await;
     assert_eq!(overview.partitions.iter().map(|it| it.bytes as i64).collect::<Vec<_>>(), before);
-    assert!(stored().iter().zip(&before).all(|(now, before)| (1..before / 4).contains(now)), "{:?}", stored());
+    assert!(
+        stored().await.iter().zip(&before).all(|(now, before)| (1..before / 4).contains(now)),
+        "{:?}",
+        stored().await
+    );
     let sizes = fixture.topic(Sizes::of);
     assert_eq!((sizes.stored, sizes.unpacked), (fixture.topic(|channel| channel.packs().stored_bytes()), 0));
     fixture.node.stop().await;

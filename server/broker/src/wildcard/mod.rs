@@ -1,4 +1,19 @@
-//! Wildcard patterns for channel names.
+//! Wildcard patterns for channel names. The functions compare one pattern; a [`PatternIndex`] searches many.
+
+mod index;
+
+pub use self::index::PatternIndex;
+
+/// Matches one segment.
+const ANY: &str = "*";
+/// Matches all remaining segments, if it ends a pattern.
+const REST: &str = ">";
+
+/// Returns whether a segment of `pattern` is `*` or `>`.
+#[must_use]
+pub fn has_wildcard(pattern: &str) -> bool {
+    pattern.split('.').any(|token| token == ANY || token == REST)
+}
 
 /// Returns whether `name` matches a wildcard pattern: `*` matches one segment, and a final `>` matches all remaining
 /// ones.
@@ -8,10 +23,10 @@ pub fn matches(pattern: &str, name: &str) -> bool {
     let mut tokens = pattern.split('.').peekable();
     while let Some(token) = tokens.next() {
         let Some(part) = parts.next() else { return false };
-        if token == ">" && tokens.peek().is_none() {
+        if token == REST && tokens.peek().is_none() {
             return true;
         }
-        if token != "*" && token != part {
+        if token != ANY && token != part {
             return false;
         }
     }
@@ -24,10 +39,10 @@ pub fn reaches_under(pattern: &str, prefix: &str) -> bool {
     let mut tokens = pattern.split('.').peekable();
     for part in prefix.split_terminator('.') {
         let Some(token) = tokens.next() else { return false };
-        if token == ">" && tokens.peek().is_none() {
+        if token == REST && tokens.peek().is_none() {
             return true;
         }
-        if token != "*" && token != part {
+        if token != ANY && token != part {
             return false;
         }
     }
@@ -40,4 +55,16 @@ pub fn covers(pattern: &str, other: &str) -> bool {
     let is_open_ended = |text: &str| text == ">" || text.ends_with(".>");
 
     matches(pattern, other) && (is_open_ended(pattern) || !is_open_ended(other))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_whole_segments_are_wildcards() {
+        for (pattern, expected) in [("a.*", true), (">", true), ("a.>.b", true), ("a*", false), ("a>b.c", false)] {
+            assert_eq!(has_wildcard(pattern), expected, "{pattern}");
+        }
+    }
 }
