@@ -117,12 +117,6 @@ impl QuotaTable {
         quotas.slots().filter_map(|slot| self.get(slot))
     }
 
-    pub(crate) fn clear_usage(&mut self) {
-        for quota in self.slots.iter_mut().flatten() {
-            quota.usage = QuotaUsage::default();
-        }
-    }
-
     /// Updates the quotas of a channel whose usage changed from `before` to `after`.
     #[inline]
     pub(crate) fn replace(&mut self, quotas: QuotaSet, before: QuotaUsage, after: QuotaUsage) {

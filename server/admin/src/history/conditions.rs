@@ -364,7 +364,8 @@ mod tests {
         let to = TopicPartition { topic: "t".to_owned(), partition: 1 };
         let batch =
             |count| ProduceBatch { to: to.clone(), records: vec![Record::default(); count], ..Default::default() };
-        let lagging = || Vec::from_iter(group_lags(&session, &["t".into()]).into_iter().map(|((_, group), _)| group));
+        let lagging =
+            async || Vec::from_iter(group_lags(&session, &["t".into()]).await.into_iter().map(|((_, group), _)| group));
 
         kafka
             .admin()
@@ -387,10 +388,10 @@ mod tests {
         let native = Subscriber { client: "c".into(), channel: "t".into(), group: "native".into() };
         let subscription = session.stored_events().subscribe_stored(&native, Position::New).await.unwrap();
         drop(subscription);
-        assert_eq!(lagging(), ["slow", "uncommitted"]);
+        assert_eq!(lagging().await, ["slow", "uncommitted"]);
 
         kafka.transactions().end_transaction(&producer, true).await.unwrap();
-        assert_eq!(lagging(), ["native", "slow", "uncommitted", "waiting"]);
+        assert_eq!(lagging().await, ["native", "slow", "uncommitted", "waiting"]);
         node.stop().await;
     }
 

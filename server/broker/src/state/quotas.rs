@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::State;
 use super::queue::Destination;
 use super::records::Records;
+use crate::catalog::Documents;
 use crate::channel::Channel;
 use crate::codec::put_text;
 use crate::effect::{OperationError, Outcome};
@@ -16,6 +17,7 @@ use crate::name::{AUDIT_CHANNEL, ChannelId, Kind, Name};
 use crate::operation::{MoveItem, MoveMode, SetQuota};
 use crate::quota::{ChannelLimits, DEAD_LETTER_SUFFIX, QUOTA_PREFIX, Quota, QuotaName, QuotaUsage};
 use crate::quota_table::{Growth, QuotaSet, QuotaTable};
+use crate::wildcard::literal_prefix;
 
 /// The tag of a quota's snapshot record.
 pub(crate) const QUOTA: u8 = 52;
@@ -53,37 +55,39 @@ impl State {
         let old = self.quotas.get(slot);
         let usage = old.map(|quota| quota.usage).unwrap_or_default();
         let new = (!document.is_empty()).then_some(Quota { name, limits, usage });
-        let keeps_channels = patterns_of(old) == patterns_of(new.as_ref());
+        let changed = changed_patterns(patterns_of(old), patterns_of(new.as_ref()));
 
         self.quotas.set(slot, new);
-        if !keeps_channels {
-            self.assign_quotas();
-        }
+        self.reassign_channels_of(&changed);
         Ok(outcome)
     }
 
-    /// Counts the usage of all quotas again: after a snapshot was read, or when a new level changes what they cover.
+    /// Gives each channel its quotas: after a snapshot was read, or when a new level changes what they cover.
     pub(super) fn count_quotas(&mut self) {
         if !self.quotas.is_empty() {
-            self.assign_quotas();
+            self.reassign_all_channels();
         }
     }
 
-    /// Gives each channel the slots of its quotas, and counts their usage, in one pass.
-    fn assign_quotas(&mut self) {
-        let includes_dead_letters = self.documents.supports(Feature::DefaultDeadLetters);
-        self.quotas.clear_usage();
-
+    fn reassign_all_channels(&mut self) {
         for channel in self.channels.values_mut() {
-            let name: &str = channel.name();
-            let name = if channel.is_partition() { self.documents.topic_of(name) } else { name };
-            let quotas = quotas_of(&self.quotas, channel.kind(), name, includes_dead_letters);
+            reassign(channel, &mut self.quotas, &self.documents);
+        }
+    }
 
-            if quotas != channel.quotas() {
-                Arc::make_mut(channel).set_quotas(quotas);
-            }
-            if !quotas.is_empty() {
-                self.quotas.replace(quotas, QuotaUsage::default(), channel.quota_usage());
+    /// Updates the quotas of the channels that may count under these patterns. An entry is applied in one piece, so this
+    /// must not visit other channels. The name of a partition or dead-letter queue starts with the one it counts under.
+    fn reassign_channels_of(&mut self, patterns: &[Name]) {
+        let mut prefixes: Vec<&str> = patterns.iter().map(|pattern| literal_prefix(pattern.as_str())).collect();
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|longer, shorter| longer.starts_with(*shorter));
+        if prefixes == [""] {
+            return self.reassign_all_channels();
+        }
+
+        for id in prefixes.iter().flat_map(|prefix| self.names.iter().flat_map(|it| it.ids_with_prefix(prefix))) {
+            if let Some(channel) = self.channels.get_mut(&id) {
+                reassign(channel, &mut self.quotas, &self.documents);
             }
         }
     }
@@ -143,6 +147,24 @@ impl State {
 
 fn patterns_of(quota: Option<&Quota>) -> &[Name] {
     quota.map_or(&[], |quota| &quota.limits.patterns)
+}
+
+/// Returns the patterns that only one of the lists has.
+fn changed_patterns(old: &[Name], new: &[Name]) -> Vec<Name> {
+    old.iter().chain(new).filter(|pattern| old.contains(pattern) != new.contains(pattern)).cloned().collect()
+}
+
+/// Moves a channel with its usage to the quotas that match it now.
+fn reassign(channel: &mut Arc<Channel>, table: &mut QuotaTable, documents: &Documents) {
+    let name: &str = channel.name();
+    let name = if channel.is_partition() { documents.topic_of(name) } else { name };
+    let quotas = quotas_of(table, channel.kind(), name, documents.supports(Feature::DefaultDeadLetters));
+
+    if quotas != channel.quotas() {
+        table.replace(channel.quotas(), channel.quota_usage(), QuotaUsage::default());
+        table.replace(quotas, QuotaUsage::default(), channel.quota_usage());
+        Arc::make_mut(channel).set_quotas(quotas);
+    }
 }
 
 fn quotas_of(table: &QuotaTable, kind: Kind, name: &str, includes_dead_letters: bool) -> QuotaSet {

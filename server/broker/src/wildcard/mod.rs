@@ -15,6 +15,13 @@ pub fn has_wildcard(pattern: &str) -> bool {
     pattern.split('.').any(|token| token == ANY || token == REST)
 }
 
+/// Returns the text before the first wildcard of `pattern`. Every name that the pattern matches starts with it.
+pub(crate) fn literal_prefix(pattern: &str) -> &str {
+    let literals = pattern.split_inclusive('.').take_while(|token| !matches!(token.trim_end_matches('.'), ANY | REST));
+
+    &pattern[..literals.map(str::len).sum()]
+}
+
 /// Returns whether `name` matches a wildcard pattern: `*` matches one segment, and a final `>` matches all remaining
 /// ones.
 #[must_use]
@@ -60,6 +67,13 @@ pub fn covers(pattern: &str, other: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_literal_prefix_ends_before_the_first_wildcard() {
+        for (pattern, prefix) in [("a.b", "a.b"), ("a.b.>", "a.b."), ("a.*.c", "a."), ("a*.*", "a*."), ("*.a", "")] {
+            assert_eq!(literal_prefix(pattern), prefix);
+        }
+    }
 
     #[test]
     fn only_whole_segments_are_wildcards() {

@@ -15,8 +15,6 @@ use super::remover::Remover;
 
 /// How often the queues are checked while a rule sets `overflow`.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// How many channels are checked under one lock.
-const CHANNELS_PER_STEP: usize = 1_024;
 /// The delay after a turn that dropped nothing, in which other tasks take the lock or load an index block.
 const STEP_DELAY: Duration = Duration::from_millis(1);
 /// The max number of turns for one queue in one check, so that it cannot starve the others.
@@ -86,38 +84,29 @@ impl Overflow {
             self.catalog.wait_until_active_leader().await;
             let members = self.remover.members.current();
             let mut known = std::mem::take(&mut queues);
-            let mut next = Some(ChannelId::default());
-            while let Some(first) = next {
-                let exceeded;
-                (exceeded, next) = self.exceeded_queues(&members, first);
-                debug_assert!(next.is_none_or(|next| next > first), "each step of a scan advances, so the scan ends");
+            let mut scan = self.shared_state.scan(Kind::Queue);
+            while let Some(exceeded) = scan.next_slice(|_, queue| self.exceeded_bounds(&members, queue)).await {
                 for (id, bounds) in exceeded {
                     let mut progress = known.remove(&id).unwrap_or_default();
                     progress.start = self.shrink(id, bounds, &mut progress).await;
                     progress.forget_settled(&self.shared_state, id);
                     queues.insert(id, progress);
                 }
-                tokio::task::yield_now().await;
             }
         }
     }
 
-    /// Checks some channels from `first` on. Returns the queues that may exceed their bounds, and where to continue.
-    fn exceeded_queues(
-        &self,
-        members: &[Arc<RuleSet>],
-        first: ChannelId,
-    ) -> (Vec<(ChannelId, Bounds)>, Option<ChannelId>) {
-        let exceeded = |queue: &Channel| {
-            let bounds = bounds_of(members, queue.name()).filter(|bounds| bounds.may_be_exceeded_by(queue))?;
-            Some((queue.id(), bounds))
-        };
-        self.shared_state.read(|state| {
-            let mut channels = state.channels_from(first);
-            let step = channels.by_ref().take(CHANNELS_PER_STEP);
-            let queues = step.filter(|channel| channel.kind() == Kind::Queue && channel.waiting() > 0);
-            (queues.filter_map(exceeded).collect(), channels.next().map(Channel::id))
-        })
+    /// Returns a queue with its bounds, if it may exceed them.
+    fn exceeded_bounds(&self, members: &[Arc<RuleSet>], queue: &Channel) -> Option<(ChannelId, Bounds)> {
+        // Most queues are shorter than any rule allows, and need no lookup. Only arguments can lower a rule's bounds.
+        let (messages, bytes) = members.first()?.lowest_queue_bounds();
+        let is_short = || !Bounds { messages, bytes }.may_be_exceeded_by(queue);
+        if queue.waiting() == 0 || (is_short() && !self.rules.declared().contains(queue.name())) {
+            return None;
+        }
+
+        let bounds = bounds_of(members, queue.name()).filter(|bounds| bounds.may_be_exceeded_by(queue))?;
+        Some((queue.id(), bounds))
     }
 
     /// Drops messages. Returns where the next check should start.

@@ -47,6 +47,7 @@ pub struct RuleSet {
     index: PatternIndex<usize>,
     cache: Mutex<BTreeMap<Kind, Cache>>,
     exemptions: OnceLock<Vec<Exemption>>,
+    lowest_bounds: OnceLock<(u64, u64)>,
     /// Shared with every set that is derived from this one.
     declared: Arc<DeclaredQueues>,
 }
@@ -127,6 +128,7 @@ impl RuleSet {
             in_force,
             cache: Mutex::default(),
             exemptions: OnceLock::new(),
+            lowest_bounds: OnceLock::new(),
             declared: Arc::clone(&self.declared),
         }
     }
@@ -218,6 +220,17 @@ impl RuleSet {
     /// Returns the rules of the file that need a higher protocol level than the cluster has. A new cluster has none yet.
     pub fn awaiting_upgrade(&self, level: u32) -> impl Iterator<Item = &Rule> {
         self.file.iter().filter(move |rule| level > 0 && rule.feature().is_some_and(|feature| feature.level() > level))
+    }
+
+    /// Returns the lowest `maxMessages` and the lowest `maxBytes` of any rule for queues, or else `u64::MAX`.
+    pub fn lowest_queue_bounds(&self) -> (u64, u64) {
+        *self.lowest_bounds.get_or_init(|| {
+            let ranks = (0..self.in_force.len()).filter(|rank| self.in_force[*rank].kind() == Kind::Queue);
+
+            ranks.filter_map(|rank| self.merge(&[rank])).fold((u64::MAX, u64::MAX), |(messages, bytes), rule| {
+                (messages.min(rule.max_messages.unwrap_or(u64::MAX)), bytes.min(rule.max_bytes.unwrap_or(u64::MAX)))
+            })
+        })
     }
 
     /// Returns whether any rule in force has this setting.

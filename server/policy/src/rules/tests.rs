@@ -93,6 +93,14 @@ fn channels_with_the_same_rules_share_their_settings() {
 }
 
 #[test]
+fn the_lowest_bounds_may_come_from_different_rules() {
+    let rules = queues(&[("a", json!({"maxMessages": 3, "maxBytes": 90})), ("b.>", json!({"maxBytes": 70}))]);
+
+    assert_eq!(rules.current().lowest_queue_bounds(), (3, 70));
+    assert_eq!(RuleSet::default().lowest_queue_bounds(), (u64::MAX, u64::MAX));
+}
+
+#[test]
 fn without_removes_settings_of_less_specific_rules_only() {
     let rules = queues(&[
         (">", json!({"maxAge": "1s", "maxMessages": 1, "priorityBy": "tags.p"})),
