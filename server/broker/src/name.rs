@@ -1,9 +1,8 @@
 //! A channel's name, id and kind. This module checks that a name is UTF-8 of bounded length; the API layer decides
 //! which characters clients may use.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::hash::{BuildHasherDefault, DefaultHasher};
-use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -142,11 +141,9 @@ impl std::fmt::Debug for Name {
 pub(crate) struct Names {
     /// A hash map, because every message looks up its channel. A search in an ordered map would read more than ten
     /// names scattered across memory.
-    #[expect(clippy::disallowed_types, reason = "the hasher is deterministic, and the iteration order is never used")]
+    #[expect(clippy::disallowed_types, reason = "the hasher is deterministic, and no result depends on the order")]
     by_name: std::collections::HashMap<Arc<str>, ChannelId, BuildHasherDefault<DefaultHasher>>,
     ids: BTreeSet<ChannelId>,
-    /// Finds the channels that a pattern may match.
-    sorted: BTreeMap<Arc<str>, ChannelId>,
 }
 
 impl Names {
@@ -157,22 +154,22 @@ impl Names {
     /// Adds a channel. Returns false if another channel has the same name.
     pub(crate) fn insert(&mut self, name: &Arc<str>, id: ChannelId) -> bool {
         self.ids.insert(id);
-        self.sorted.insert(Arc::clone(name), id);
         self.by_name.insert(Arc::clone(name), id).is_none()
     }
 
     pub(crate) fn remove(&mut self, name: &str) {
         if let Some(id) = self.by_name.remove(name) {
             self.ids.remove(&id);
-            self.sorted.remove(name);
         }
     }
 
-    /// The ids of the channels whose names start with `prefix`.
-    pub(crate) fn ids_with_prefix(&self, prefix: &str) -> impl Iterator<Item = ChannelId> {
-        let following = self.sorted.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+    /// The ids of the channels whose names satisfy a predicate, in the order in which they were created.
+    pub(crate) fn ids_where(&self, predicate: impl Fn(&str) -> bool) -> Vec<ChannelId> {
+        let mut ids: Vec<ChannelId> =
+            self.by_name.iter().filter(|(name, _)| predicate(name)).map(|(_, id)| *id).collect();
 
-        following.take_while(move |(name, _)| name.starts_with(prefix)).map(|(_, id)| *id)
+        ids.sort_unstable();
+        ids
     }
 
     /// The ids of the channels from `first` on, in the order in which they were created.

@@ -131,6 +131,13 @@ async fn list_everything(server: &Server) {
     assert_eq!(statistics.json()["data"]["total"], CHANNELS / 2);
 }
 
+/// [`Cluster::leader`] has no credentials.
+async fn find_leader(cluster: &Cluster) -> usize {
+    let leader = async || cluster.nodes.iter().position(|node| node.metric("kubemq_raft_leader") > 0.0);
+
+    wait_until("a leader", WAIT_TIMEOUT, leader).await
+}
+
 /// Returns the shortest of three starts of a node, until it is ready.
 async fn start_time(node: &mut Server) -> Duration {
     let mut shortest = Duration::MAX;
@@ -154,13 +161,13 @@ async fn timing_all_limits_at_once_cause_no_election_and_no_slow_start() {
 
     let mut cluster = Cluster::start_with(&options).await;
     create_channels(&cluster.nodes[0]).await;
-    let follower = (cluster.leader().await + 1) % 3;
+    let follower = (find_leader(&cluster).await + 1) % 3;
     let without_patterns = start_time(&mut cluster.nodes[follower]).await;
 
     cluster.stop_all().await;
     cluster.nodes.iter_mut().for_each(|node| node.options().set(&[&retention]));
     cluster.start_all().await;
-    let leader = cluster.leader().await;
+    let leader = find_leader(&cluster).await;
     let follower = (leader + 1) % 3;
     let terms = |cluster: &Cluster| Vec::from_iter(cluster.nodes.iter().map(|node| node.metric("kubemq_raft_term")));
     let agreed = async || Some(terms(&cluster)).filter(|terms| terms.iter().all(|term| *term == terms[0]));

@@ -394,6 +394,9 @@ impl State {
 
         let after = ChannelMemory::of(channel);
         self.channel_memory.replace(before, after);
+        if (before.offsets == 0) != (after.offsets == 0) {
+            self.kafka.track_offsets(channel);
+        }
         self.quotas.replace(channel.quotas(), usage, channel.quota_usage());
 
         if let Some(released) = channel.take_released_objects() {
@@ -406,7 +409,7 @@ impl State {
 
     /// All channels of a kind, in the order in which they were created, except the audit trail and partitions.
     pub fn channels(&self, kind: Kind) -> impl Iterator<Item = &Channel> {
-        self.listed(self.ids_from(kind, ChannelId::default()))
+        self.channel_slice(kind, ChannelId::default(), None).0
     }
 
     /// The part of [`Self::channels`] among the next `max` ids from `first` on, and the id at which the rest starts.
@@ -414,18 +417,13 @@ impl State {
         &self,
         kind: Kind,
         first: ChannelId,
-        max: usize,
+        max: Option<usize>,
     ) -> (impl Iterator<Item = &Channel>, Option<ChannelId>) {
-        (self.listed(self.ids_from(kind, first).take(max)), self.ids_from(kind, first).nth(max))
-    }
+        let ids = || self.names.get(kind.index()).into_iter().flat_map(move |names| names.ids_from(first));
+        let own = ids().take(max.unwrap_or(usize::MAX)).filter(|id| *id != AUDIT_ID);
+        let channels = own.filter_map(|id| self.channel_by_id(id)).filter(|channel| !channel.is_partition());
 
-    fn ids_from(&self, kind: Kind, first: ChannelId) -> impl Iterator<Item = ChannelId> {
-        self.names.get(kind.index()).into_iter().flat_map(move |names| names.ids_from(first))
-    }
-
-    fn listed(&self, ids: impl Iterator<Item = ChannelId>) -> impl Iterator<Item = &Channel> {
-        let channels = ids.filter(|id| *id != AUDIT_ID).filter_map(|id| self.channel_by_id(id));
-        channels.filter(|channel| !channel.is_partition())
+        (channels, max.and_then(|max| ids().nth(max)))
     }
 
     /// The channels of all kinds whose id is at least `first`, by id, except the audit trail and partitions.

@@ -372,6 +372,7 @@ impl State {
         self.report_lost(id, DropReason::Deleted, remaining, context);
         let Some(channel) = self.channels.remove(&id) else { return false };
         self.channel_memory.replace(ChannelMemory::of(&channel), ChannelMemory::default());
+        self.kafka.with_offsets.remove(&id);
         self.quotas.replace(channel.quotas(), channel.quota_usage(), QuotaUsage::default());
         if let Some(names) = self.names.get_mut(channel.kind().index()) {
             names.remove(channel.name());
@@ -406,7 +407,7 @@ impl State {
     pub(crate) fn raise(&mut self, level: u32) -> Outcome {
         self.documents.raise(level);
         self.forget_deleted_delays();
-        self.count_quotas();
+        super::quotas::count_quotas(self);
         Outcome::Recorded
     }
 }

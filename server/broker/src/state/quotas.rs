@@ -31,18 +31,15 @@ impl State {
         quotas
     }
 
+    /// Returns the quotas whose patterns match the name `to`, but not `from`.
+    pub fn quotas_entered(&self, from: &str, to: &str) -> impl Iterator<Item = &Quota> {
+        self.quotas.select(self.quotas.matching(to).without(self.quotas.matching(from)))
+    }
+
     /// Returns how many bytes a channel can grow if all channels of its quotas grow alike. `None` means no limit.
     #[must_use]
     pub fn quota_headroom(&self, channel: &Channel) -> Option<u64> {
         self.quotas.free_bytes_per_channel(channel.quotas())
-    }
-
-    /// Returns the least free space among the quotas whose patterns match `to`, but not `from`. `None` means no limit.
-    #[must_use]
-    pub fn quota_space_for_move(&self, from: &str, to: &str) -> Option<u64> {
-        let entered = self.quotas.select(self.quotas.matching(to).without(self.quotas.matching(from)));
-
-        entered.filter_map(|quota| Some(quota.limits.max_bytes?.saturating_sub(quota.usage.bytes))).min()
     }
 
     pub(super) fn set_quota(&mut self, entry: u64, change: SetQuota) -> Result<Outcome, OperationError> {
@@ -58,38 +55,8 @@ impl State {
         let changed = changed_patterns(patterns_of(old), patterns_of(new.as_ref()));
 
         self.quotas.set(slot, new);
-        self.reassign_channels_of(&changed);
+        reassign_channels_of(self, &changed);
         Ok(outcome)
-    }
-
-    /// Gives each channel its quotas: after a snapshot was read, or when a new level changes what they cover.
-    pub(super) fn count_quotas(&mut self) {
-        if !self.quotas.is_empty() {
-            self.reassign_all_channels();
-        }
-    }
-
-    fn reassign_all_channels(&mut self) {
-        for channel in self.channels.values_mut() {
-            reassign(channel, &mut self.quotas, &self.documents);
-        }
-    }
-
-    /// Updates the quotas of the channels that may count under these patterns. An entry is applied in one piece, so this
-    /// must not visit other channels. The name of a partition or dead-letter queue starts with the one it counts under.
-    fn reassign_channels_of(&mut self, patterns: &[Name]) {
-        let mut prefixes: Vec<&str> = patterns.iter().map(|pattern| literal_prefix(pattern.as_str())).collect();
-        prefixes.sort_unstable();
-        prefixes.dedup_by(|longer, shorter| longer.starts_with(*shorter));
-        if prefixes == [""] {
-            return self.reassign_all_channels();
-        }
-
-        for id in prefixes.iter().flat_map(|prefix| self.names.iter().flat_map(|it| it.ids_with_prefix(prefix))) {
-            if let Some(channel) = self.channels.get_mut(&id) {
-                reassign(channel, &mut self.quotas, &self.documents);
-            }
-        }
     }
 
     /// Moves a new partition to the quotas of its topic.
@@ -145,6 +112,17 @@ impl State {
     }
 }
 
+/// Gives each channel its quotas: after a snapshot was read, or when a new level changes what they cover.
+pub(super) fn count_quotas(state: &mut State) {
+    if state.quotas.is_empty() {
+        return;
+    }
+
+    for channel in state.channels.values_mut() {
+        reassign(channel, &mut state.quotas, &state.documents);
+    }
+}
+
 fn patterns_of(quota: Option<&Quota>) -> &[Name] {
     quota.map_or(&[], |quota| &quota.limits.patterns)
 }
@@ -152,6 +130,28 @@ fn patterns_of(quota: Option<&Quota>) -> &[Name] {
 /// Returns the patterns that only one of the lists has.
 fn changed_patterns(old: &[Name], new: &[Name]) -> Vec<Name> {
     old.iter().chain(new).filter(|pattern| old.contains(pattern) != new.contains(pattern)).cloned().collect()
+}
+
+/// Updates the quotas of the channels that may count under these patterns. An entry is applied in one piece, so of the
+/// others it reads only the names. That of a partition or dead-letter queue starts with the one that it counts under.
+fn reassign_channels_of(state: &mut State, patterns: &[Name]) {
+    let mut prefixes: Vec<&str> = patterns.iter().map(|pattern| literal_prefix(pattern.as_str())).collect();
+    prefixes.sort_unstable();
+    prefixes.dedup_by(|longer, shorter| longer.starts_with(*shorter));
+
+    let (Some(first), Some(last)) = (prefixes.first(), prefixes.last()) else { return };
+    let has_prefix = |name: &str| {
+        if name < *first || name > *last {
+            return name.starts_with(last);
+        }
+        name.starts_with(prefixes[prefixes.partition_point(|prefix| *prefix <= name) - 1])
+    };
+
+    for id in state.names.iter().flat_map(|names| names.ids_where(has_prefix)) {
+        if let Some(channel) = state.channels.get_mut(&id) {
+            reassign(channel, &mut state.quotas, &state.documents);
+        }
+    }
 }
 
 /// Moves a channel with its usage to the quotas that match it now.
@@ -162,8 +162,8 @@ fn reassign(channel: &mut Arc<Channel>, table: &mut QuotaTable, documents: &Docu
 
     if quotas != channel.quotas() {
         table.replace(channel.quotas(), channel.quota_usage(), QuotaUsage::default());
-        table.replace(quotas, QuotaUsage::default(), channel.quota_usage());
         Arc::make_mut(channel).set_quotas(quotas);
+        table.replace(quotas, QuotaUsage::default(), channel.quota_usage());
     }
 }
 

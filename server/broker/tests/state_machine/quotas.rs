@@ -36,6 +36,22 @@ fn usage(broker: &mut Broker) -> QuotaUsage {
 }
 
 #[test]
+fn a_quota_counts_the_existing_channels_of_each_of_its_patterns() {
+    let mut broker = Broker::new();
+    for channel in ["a", "b.1", "b.2.x", "c", "d.1", "d.2", "d1", "e.1", "f", "f.1", "g"] {
+        broker.apply(Operation::Create { kind: Kind::Queue, channel: name(channel) });
+    }
+
+    for (patterns, channels) in [(&["f.*", "b.>", "d.1", "d.*"][..], 5), (&["*", "b.>"], 7), (&["e.1"], 1)] {
+        let mut change = change("shop", "a", 9, 9);
+        change.limits.patterns = patterns.iter().map(|pattern| name(pattern)).collect();
+
+        set(&mut broker, change);
+        assert_eq!(usage(&mut broker).channels, channels, "{patterns:?}");
+    }
+}
+
+#[test]
 fn partitions_count_under_their_topic_and_its_records_count_once() {
     let mut broker = Broker::new();
     set(&mut broker, change("shop", "t", 5, 4));

@@ -194,7 +194,9 @@ fn target<'a>(
 
 /// Returns the least free space among the quotas that cover the queue `to`, but not the queue `from`.
 fn quota_space(state: &State, from: ChannelId, to: &str) -> Option<u64> {
-    state.quota_space_for_move(state.channel_by_id(from)?.name(), to)
+    let entered = state.quotas_entered(state.channel_by_id(from)?.name(), to);
+
+    entered.filter_map(|quota| Some(quota.limits.max_bytes?.saturating_sub(quota.usage.bytes))).min()
 }
 
 /// Returns the chain that moves or deletes the `reserved` messages, deletes the `prefetched` ones, and saves `progress`.

@@ -1,5 +1,6 @@
 //! The offsets of Kafka groups, which are the cursors that native groups use, and the groups themselves.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::KafkaView;
@@ -15,7 +16,7 @@ use crate::pending_offsets::Commit;
 use crate::reference::Reference;
 use crate::state::{ApplyContext, State};
 
-impl KafkaView<'_> {
+impl<'a> KafkaView<'a> {
     /// Returns how many Kafka groups can be stored at the current protocol level.
     #[must_use]
     pub fn max_stored_groups(self) -> usize {
@@ -26,6 +27,18 @@ impl KafkaView<'_> {
     #[must_use]
     pub fn offset_bytes(self) -> u64 {
         self.state.channel_memory.offsets
+    }
+
+    /// Returns the topics in which any group has a committed or pending offset, in the order of their creation.
+    pub fn topics_with_offsets(self) -> impl Iterator<Item = &'a Channel> {
+        let owners = self.channels_with_offsets().filter_map(|channel| self.state.packs().owner(channel));
+        let ids: BTreeSet<ChannelId> = owners.map(|(topic, _)| topic.id()).collect();
+
+        ids.into_iter().filter_map(move |id| self.topic_by_id(id))
+    }
+
+    fn channels_with_offsets(self) -> impl Iterator<Item = &'a Channel> {
+        self.state.kafka.with_offsets.iter().filter_map(|id| self.state.channel_by_id(*id))
     }
 
     /// Returns whether a subscriber is a group with Kafka members on this channel, or on the topic that it is a
@@ -133,13 +146,14 @@ pub(super) fn set_group(state: &mut State, name: &Name, group: Group, time: u64)
 pub(super) fn delete_group(state: &mut State, at: Reference, name: &Name, context: &mut ApplyContext) -> Outcome {
     state.kafka.groups.remove(name.as_str());
 
-    let pending = state.channels.values().filter(|channel| channel.kafka().has_pending_offset(name.as_str()));
+    let pending =
+        state.kafka().channels_with_offsets().filter(|channel| channel.kafka().has_pending_offset(name.as_str()));
     for id in pending.map(|channel| channel.id()).collect::<Vec<_>>() {
         state.update_channel(id, |channel| channel.topic_mut().pending.clear(name.as_str()));
     }
 
     let subscriber = SubscriberKey::group(name);
-    let committed = state.channels.values().filter(|channel| channel.kafka().has_commit(name.as_str()));
+    let committed = state.kafka().channels_with_offsets().filter(|channel| channel.kafka().has_commit(name.as_str()));
     let ids: Vec<ChannelId> = committed.map(|channel| channel.id()).collect();
     for id in &ids {
         state.update_channel(*id, |channel| {

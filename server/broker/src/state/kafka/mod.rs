@@ -15,6 +15,8 @@ pub(crate) mod split;
 mod topics;
 pub(crate) mod transactions;
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use self::append::append_records;
@@ -29,9 +31,11 @@ pub(super) use self::topics::remove_topic;
 use self::topics::set_topic;
 use self::transactions::{add_offset, run_transaction};
 use super::{ApplyContext, State};
+use crate::channel::Channel;
 use crate::effect::{OperationError, Outcome};
 use crate::groups::Groups;
 use crate::levels::Feature;
+use crate::name::ChannelId;
 use crate::operation::KafkaOperation;
 use crate::producers::Producers;
 use crate::reference::Reference;
@@ -49,6 +53,19 @@ pub(crate) struct KafkaState {
     pub(crate) may_have_topics: bool,
     /// False if no topic is a mirror, which saves another.
     pub(crate) may_have_mirrors: bool,
+    /// The channels with committed or pending offsets, so that a request about a group need not visit all channels.
+    pub(crate) with_offsets: BTreeSet<ChannelId>,
+}
+
+impl KafkaState {
+    /// Records whether a channel has offsets.
+    pub(crate) fn track_offsets(&mut self, channel: &Channel) {
+        if channel.kafka().offset_bytes() > 0 {
+            self.with_offsets.insert(channel.id());
+        } else {
+            self.with_offsets.remove(&channel.id());
+        }
+    }
 }
 
 /// Reads a [`State`] as Kafka's topics, partitions, producers, groups and transactions.

@@ -259,6 +259,7 @@ impl PartialState {
             return Err(RestoreError::Inconsistent("two channels have the same name"));
         }
         self.state.channel_memory.replace(ChannelMemory::default(), ChannelMemory::of(&channel));
+        self.state.kafka.track_offsets(&channel);
         self.state.channels.insert(id, Arc::new(channel));
         Ok(())
     }
@@ -337,7 +338,7 @@ impl PartialState {
             }
         }
 
-        self.state.count_quotas();
+        crate::state::quotas::count_quotas(&mut self.state);
         Ok(self.state)
     }
 }

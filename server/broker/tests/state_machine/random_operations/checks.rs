@@ -57,6 +57,11 @@ pub(super) fn check_state(state: &mut State, model: &Model) {
     let counted: Vec<_> = model.quotas.iter().map(|(name, limits)| (*name, model.usage(limits))).collect();
     assert_eq!(quotas, counted, "the usage of quotas");
 
+    let has_offsets =
+        |topic: &&_| state.kafka().partition_channels(topic).chain([*topic]).any(|it| it.kafka().offset_bytes() > 0);
+    let with_offsets: Vec<_> = state.channels(Kind::EventsStore).filter(has_offsets).map(|it| it.id()).collect();
+    assert_eq!(Vec::from_iter(state.kafka().topics_with_offsets().map(|it| it.id())), with_offsets);
+
     let live_bytes: u64 = Kind::ALL.into_iter().flat_map(|kind| state.channels(kind)).map(|it| it.live_bytes()).sum();
     assert_eq!(state.live_bytes(), live_bytes, "the running sum of live bytes");
 

@@ -37,7 +37,7 @@ impl ChannelScan<'_> {
         }
 
         self.shared_state.view(|view| {
-            let (channels, next) = view.state().channel_slice(self.kind, first, CHANNELS_PER_SLICE);
+            let (channels, next) = view.state().channel_slice(self.kind, first, Some(CHANNELS_PER_SLICE));
             self.next = next;
             Some(channels.filter_map(|channel| select(view, channel)).collect())
         })
