@@ -34,22 +34,7 @@ impl Channel {
         self.waiting_bytes.saturating_sub(self.savings().bytes)
     }
 
-    /// Estimates how many bytes of the log the channel needs. A partition's events count for its topic.
-    #[must_use]
-    pub fn live_bytes(&self) -> u64 {
-        if self.is_partition() {
-            return 0;
-        }
-
-        // The size of the delayed messages is not recorded, so they count with the channel's mean size.
-        let totals = self.totals();
-        let mean_bytes = if totals.delayed == 0 { 0 } else { totals.sent_bytes / totals.sent.max(1) };
-        let stored = self.unpacked_stored_bytes().saturating_add(self.packs().stored_bytes());
-
-        stored.saturating_add(totals.delayed.saturating_mul(mean_bytes))
-    }
-
-    /// Estimates the number of parts of the unpacked messages.
+    /// Estimates the number of their parts.
     pub(crate) fn unpacked_parts(&self) -> u64 {
         self.waiting.saturating_sub(self.savings().parts)
     }

@@ -41,7 +41,7 @@ impl ChannelMemory {
             copies,
             offsets: channel.kafka().offset_bytes(),
             keyed: channel.key_bytes(),
-            live: channel.live_bytes(),
+            live: live_bytes(channel),
         }
     }
 
@@ -55,6 +55,20 @@ impl ChannelMemory {
         self.keyed = replaced(self.keyed, before.keyed, after.keyed);
         self.live = replaced(self.live, before.live, after.live);
     }
+}
+
+/// Estimates how many bytes of the log a channel needs. A partition's events count for its topic.
+fn live_bytes(channel: &Channel) -> u64 {
+    if channel.is_partition() {
+        return 0;
+    }
+
+    // The size of the delayed messages is not recorded, so they count with the channel's mean size.
+    let totals = channel.totals();
+    let mean_bytes = if totals.delayed == 0 { 0 } else { totals.sent_bytes / totals.sent.max(1) };
+    let stored = channel.unpacked_stored_bytes().saturating_add(channel.packs().stored_bytes());
+
+    stored.saturating_add(totals.delayed.saturating_mul(mean_bytes))
 }
 
 /// The position of an eviction pass, which visits delayed messages first and then channels.
@@ -76,10 +90,10 @@ impl Default for EvictionCursor {
 }
 
 impl State {
-    /// Returns the sum of [`Channel::live_bytes`] without visiting the channels.
+    /// Estimates how many bytes of the log the channels need, except for the audit trail. It takes constant time.
     #[must_use]
     pub fn live_bytes(&self) -> u64 {
-        self.channel_memory.live.saturating_sub(self.audit_trail().map_or(0, Channel::live_bytes))
+        self.channel_memory.live.saturating_sub(self.audit_trail().map_or(0, live_bytes))
     }
 
     /// Returns the memory used by the index: channels, runs, copies, delayed messages, bitmaps, expiry lists and

@@ -62,7 +62,12 @@ pub(super) fn check_state(state: &mut State, model: &Model) {
     let with_offsets: Vec<_> = state.channels(Kind::EventsStore).filter(has_offsets).map(|it| it.id()).collect();
     assert_eq!(Vec::from_iter(state.kafka().topics_with_offsets().map(|it| it.id())), with_offsets);
 
-    let live_bytes: u64 = Kind::ALL.into_iter().flat_map(|kind| state.channels(kind)).map(|it| it.live_bytes()).sum();
+    let mut live_bytes = 0;
+    for channel in Kind::ALL.into_iter().flat_map(|kind| state.channels(kind)) {
+        let totals = channel.totals();
+        live_bytes += channel.unpacked_stored_bytes() + channel.packs().stored_bytes();
+        live_bytes += totals.delayed * (totals.sent_bytes / totals.sent.max(1));
+    }
     assert_eq!(state.live_bytes(), live_bytes, "the running sum of live bytes");
 
     for kind in Kind::ALL {
