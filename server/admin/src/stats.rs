@@ -45,8 +45,7 @@ async fn respond(call: Result<Call, Problem>, kind: Kind) -> Result<Response, Pr
 
     // The response has no pages, and encoding that many channels would hold a worker thread for seconds.
     let encode = move || envelope(Ok(statistics(kind, &channels.stored, &inventory, now)));
-    let response = call.session.runtime().tasks.spawn_blocking("statistics", encode).await;
-    response.map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
+    call.blocking("encoding of the statistics", encode).await
 }
 
 fn statistics(kind: Kind, channels: &[ChannelView], inventory: &Inventory, now: u64) -> Value {

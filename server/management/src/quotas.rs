@@ -77,8 +77,16 @@ pub fn check_name(name: &str) -> Result<QuotaName, ManagementError> {
 }
 
 /// Returns all quotas that this node knows, by name.
-#[must_use]
-pub fn all(gateway: &Gateway) -> Vec<QuotaView> {
+pub async fn all(gateway: &Gateway) -> Vec<QuotaView> {
+    select(gateway, |_| true).await
+}
+
+/// Like [`all`], but reads only the quota with this name.
+pub async fn named(gateway: &Gateway, name: &str) -> Option<QuotaView> {
+    select(gateway, |other| other.as_str() == name).await.pop()
+}
+
+async fn select(gateway: &Gateway, is_wanted: impl Fn(&QuotaName) -> bool) -> Vec<QuotaView> {
     let (documents, usages) = gateway.state().read_local(|state| {
         let usages: Vec<(QuotaName, QuotaUsage)> =
             state.quotas().iter().map(|quota| (quota.name, quota.usage)).collect();
@@ -91,7 +99,16 @@ pub fn all(gateway: &Gateway) -> Vec<QuotaView> {
         let spec = QuotaSpec::parse(&written).ok()?;
         Some(QuotaView { name, revision: documents.revision(&key), written, spec, usage })
     };
-    usages.into_iter().filter_map(view).collect()
+
+    let mut views = Vec::new();
+    for quota in usages {
+        if is_wanted(&quota.0) {
+            views.extend(view(quota));
+            // A quota may name a thousand clients.
+            tokio::task::yield_now().await;
+        }
+    }
+    views
 }
 
 fn set_operation(key: &str, revision: Option<u64>, document: Option<&Value>) -> Result<Operation, OperationError> {

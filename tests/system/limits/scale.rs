@@ -29,6 +29,7 @@ const GROUPS_OF_USER: usize = 32;
 const SUBSCRIPTIONS_OF_TENANT: usize = 5;
 /// Long enough for three rounds of each periodic scan.
 const OBSERVATION: Duration = Duration::from_secs(35);
+const CONCURRENT_CHANGES: usize = 4;
 const USER: &str = "user0";
 
 /// Sends one message to each of [`CHANNELS`] channels, half of them queues.
@@ -93,9 +94,8 @@ async fn define_patterns(server: &Server) {
     let api = api_as(server, ADMIN);
     let of_tenants = (0..TENANTS).flat_map(|tenant| [rule(tenant), user_group(tenant), user(tenant)]);
 
-    for (path, body) in (0..QUOTAS).map(quota).chain(of_tenants) {
-        api.ok("PUT", &path, &body).await;
-    }
+    let put = async |(path, body): (String, Value)| drop(api.ok("PUT", &path, &body).await);
+    stream::iter((0..QUOTAS).map(quota).chain(of_tenants)).for_each_concurrent(CONCURRENT_CHANGES, put).await;
 }
 
 /// Subscribes with wildcards, and returns the open subscriptions after an event has reached one of them.
@@ -117,7 +117,7 @@ async fn subscribe_with_wildcards(server: &Server, sender: &Server) -> impl Size
     subscriptions
 }
 
-/// Makes the requests that visit every channel, as an admin and as a user with all its grants.
+/// Makes the requests that visit every channel or definition, as an admin and as a user with all its grants.
 async fn list_everything(server: &Server) {
     assert_eq!(server.metric("kubemq_channels"), CHANNELS as f64);
 
@@ -125,6 +125,10 @@ async fn list_everything(server: &Server) {
         for path in ["/overview", "/channels", "/rules", "/quotas"] {
             api_as(server, token).get(path).await;
         }
+    }
+
+    for path in ["/users", "/user-groups"] {
+        assert_eq!(api_as(server, ADMIN).get(path).await["total"], TENANTS);
     }
 
     let statistics = Rest::new(server.http()).call("GET", "/v1/stats/queues", &[("Authorization", ADMIN)], "").await;

@@ -70,7 +70,7 @@ impl Call {
     }
 
     /// Runs work that would hold up a runtime worker on a thread of its own.
-    pub(super) async fn blocking<T: Send + 'static>(
+    pub(crate) async fn blocking<T: Send + 'static>(
         &self,
         name: &'static str,
         work: impl FnOnce() -> T + Send + 'static,

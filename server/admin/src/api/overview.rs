@@ -51,7 +51,7 @@ async fn get_overview(call: Call) -> Json<Overview> {
     problems.extend(protections::findings(&call, reports, &names));
     problems.extend(findings::of_files(&call, &names));
     problems.extend(findings::of_rules(&call));
-    problems.extend(quotas::findings(&call));
+    problems.extend(quotas::findings(&call).await);
     problems.extend(throttling::findings(&call, reports));
     problems.extend(findings::of_schedules(&call));
     problems.extend(backups.as_ref().and_then(backup_status::problem));

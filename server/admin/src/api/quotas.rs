@@ -57,7 +57,7 @@ async fn list_quotas(call: Call, Query(query): Query<PageQuery>) -> Result<Json<
     let mut pager = Pager::new(query.limit, query.cursor.as_deref())?;
     let stale = !catch_up(&call.gateway).await;
 
-    let views = visible(&call);
+    let views = visible(&call).await;
     let throttled = throttled_clients(&call, &views).await;
     for view in views {
         pager.offer(view.name.to_string(), describe(view, &throttled));
@@ -137,7 +137,7 @@ impl Resource for Quota {
     async fn find(call: &Call, name: &str) -> Result<Self, Problem> {
         catch_up(&call.gateway).await;
 
-        let view = visible(call).into_iter().find(|view| view.name.as_str() == name);
+        let view = visible_by_name(call, name).await;
         let view = view.ok_or_else(|| QUOTAS.not_found(name))?;
         let throttled = throttled_clients(call, std::slice::from_ref(&view)).await;
         Ok(describe(view, &throttled))
@@ -150,16 +150,16 @@ impl Resource for Quota {
             Problem::invalid(format!("/spec/{}", key.replace('~', "~0").replace('/', "~1")), problem)
         })?;
 
-        let usage = visible(call).iter().find(|view| view.name == name).map(|view| view.usage).unwrap_or_default();
+        let usage = visible_by_name(call, name.as_str()).await.map(|view| view.usage).unwrap_or_default();
         Ok((json!(written), describe(QuotaView { name, revision: origin.stored_revision, written, spec, usage }, &[])))
     }
 }
 
 /// Reports each limit on channels that is nearly reached.
-pub(super) fn findings(call: &Call) -> Vec<Finding> {
+pub(super) async fn findings(call: &Call) -> Vec<Finding> {
     let mut findings = Vec::new();
 
-    for QuotaView { name, spec, usage, .. } in visible(call) {
+    for QuotaView { name, spec, usage, .. } in visible(call).await {
         let limits = [
             ("maxBytes", usage.bytes, spec.channels.max_bytes, BYTES_ADVICE),
             ("maxChannels", usage.channels, spec.channels.max_channels, CHANNELS_ADVICE),
@@ -178,11 +178,18 @@ pub(super) fn findings(call: &Call) -> Vec<Finding> {
     findings
 }
 
-fn visible(call: &Call) -> Vec<QuotaView> {
-    let caller = &call.session.caller;
-    let client = caller.identity.client().unwrap_or_default();
+async fn visible(call: &Call) -> Vec<QuotaView> {
+    quotas::all(&call.gateway).await.into_iter().filter(|view| is_visible(call, view)).collect()
+}
 
-    quotas::all(&call.gateway).into_iter().filter(|view| view.is_visible_to(client, &caller.access)).collect()
+async fn visible_by_name(call: &Call, name: &str) -> Option<QuotaView> {
+    quotas::named(&call.gateway, name).await.filter(|view| is_visible(call, view))
+}
+
+fn is_visible(call: &Call, view: &QuotaView) -> bool {
+    let caller = &call.session.caller;
+
+    view.is_visible_to(caller.identity.client().unwrap_or_default(), &caller.access)
 }
 
 /// Asks the other nodes only if one of these quotas limits clients.

@@ -293,12 +293,12 @@ async fn an_unreadable_document_stops_its_work_and_is_reported_with_a_remedy_tha
         port.node.session().sender().prepare_send(Kind::Queue, message.into()).err().and_then(|it| it.result.err())
     };
     let mut checked = CheckedDocuments::default();
-    let mut findings = || checked.update(&gateway.catalog().documents());
+    let mut findings = async || checked.update(&gateway.catalog().documents()).await;
 
     let offset = BindingStore::new(port.node.replica(), gateway).binding_state("b", "", "offset");
     offset.save(StateValue::default(), None).await.unwrap();
     assert_eq!(call("PUT", "/quotas/q", json!({"spec": {"channels": ["q.>"], "maxChannels": 1}})).await, 201);
-    assert_eq!(findings(), []);
+    assert_eq!(findings().await, []);
     assert_eq!(call("DELETE", "/unreadable-documents/quotas%2Fq", Value::Null).await, 404);
 
     let state = gateway
@@ -337,7 +337,7 @@ async fn an_unreadable_document_stops_its_work_and_is_reported_with_a_remedy_tha
     assert_eq!(send("shop.orders").await, None);
     gateway.catalog().put("rules/queues/shop.>", None, Some(&7)).await.unwrap();
 
-    let found = findings();
+    let found = findings().await;
     assert_eq!(found.iter().map(|it| it.subject.as_deref().unwrap()).collect::<Vec<_>>(), names);
     for finding in found {
         assert!(finding.summary.contains("invalid type: integer `7`"), "{finding:?}");
@@ -345,7 +345,7 @@ async fn an_unreadable_document_stops_its_work_and_is_reported_with_a_remedy_tha
         let (path, _) = rest.split_once('`').unwrap();
         assert_eq!(call("DELETE", path, Value::Null).await, 204, "{path}");
     }
-    assert_eq!(findings(), []);
+    assert_eq!(findings().await, []);
     assert_eq!(offset.load().await, Ok(None));
     assert_eq!(gateway.state().read_local(|state| state.quotas().len()), 0);
 }

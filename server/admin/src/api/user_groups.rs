@@ -55,6 +55,7 @@ async fn list_user_groups(call: Call, Query(query): Query<UserQuery>) -> Result<
         {
             pager.offer(name.to_owned(), group);
         }
+        tokio::task::yield_now().await;
     }
     Ok(Json(Page { stale, ..pager.finish() }))
 }

@@ -61,6 +61,7 @@ async fn list_users(call: Call, Query(query): Query<UserQuery>) -> Result<Json<P
         {
             pager.offer(name.to_owned(), user);
         }
+        tokio::task::yield_now().await;
     }
     Ok(Json(Page { stale, ..pager.finish() }))
 }

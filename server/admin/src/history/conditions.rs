@@ -91,7 +91,7 @@ impl Trends {
     ) {
         let now = session.runtime().clock.now();
         let mut findings = of_incidents(reports, now);
-        findings.extend(self.documents.update(&session.gateway().catalog().documents()));
+        findings.extend(self.documents.update(&session.gateway().catalog().documents()).await);
 
         let stuck = self.stuck_consumers(candidates.holding, now);
         findings.extend(of_overdue(reports.nodes.values().flat_map(|report| &report.overdue), &stuck));

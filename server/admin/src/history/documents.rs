@@ -32,13 +32,15 @@ pub(crate) struct CheckedDocuments(BTreeMap<String, (u64, Option<Finding>)>);
 
 impl CheckedDocuments {
     /// Checks the documents that have changed, and logs those that are unreadable. Returns the findings of all.
-    pub(crate) fn update(&mut self, documents: &Documents) -> Vec<Finding> {
+    pub(crate) async fn update(&mut self, documents: &Documents) -> Vec<Finding> {
         self.0.retain(|name, (revision, _)| documents.revision(name) == *revision);
 
         for (name, document) in documents.list("") {
             if !self.0.contains_key(name) {
                 let found = check(documents, name).err().map(|error| report(&error));
                 self.0.insert(name.to_owned(), (document.revision, found));
+                // After a start, this reads the whole catalog.
+                tokio::task::yield_now().await;
             }
         }
         self.0.values().filter_map(|(_, found)| found.clone()).collect()

@@ -162,7 +162,7 @@ impl Metrics {
                 families.extend(exchanges::unroutable_family(sources.gateway.traffic(), &self.host));
                 families.extend(sources.histograms());
                 families.extend(schedules::families(&sources.schedules));
-                families.extend(quotas::families(&sources.gateway, viewer));
+                families.extend(quotas::families(&sources.gateway, viewer).await);
                 families.extend(backups::families(sources.backups.status().as_ref()));
                 families.extend(spans::families(&sources.spans));
                 families

@@ -7,8 +7,8 @@ use prometheus::proto::{MetricFamily, MetricType};
 use super::families::{family, metric};
 use crate::viewer::Viewer;
 
-pub(super) fn families(gateway: &Gateway, viewer: &Viewer) -> Vec<MetricFamily> {
-    let mut all = quotas::all(gateway);
+pub(super) async fn families(gateway: &Gateway, viewer: &Viewer) -> Vec<MetricFamily> {
+    let mut all = quotas::all(gateway).await;
     all.retain(|view| !view.spec.channels.patterns.is_empty() && view.is_visible_to(&viewer.client, &viewer.access));
 
     let gauges = |name: &str, help: &str, value: fn(&QuotaView) -> Option<u64>| {
