@@ -141,7 +141,7 @@ impl std::fmt::Debug for Name {
 pub(crate) struct Names {
     /// A hash map, because every message looks up its channel. A search in an ordered map would read more than ten
     /// names scattered across memory.
-    #[expect(clippy::disallowed_types, reason = "the hasher is deterministic, and the iteration order is never used")]
+    #[expect(clippy::disallowed_types, reason = "the hasher is deterministic, and no result depends on the order")]
     by_name: std::collections::HashMap<Arc<str>, ChannelId, BuildHasherDefault<DefaultHasher>>,
     ids: BTreeSet<ChannelId>,
 }
@@ -163,9 +163,18 @@ impl Names {
         }
     }
 
-    /// The ids of all channels, in the order in which they were created.
-    pub(crate) fn ids(&self) -> impl Iterator<Item = ChannelId> {
-        self.ids.iter().copied()
+    /// The ids of the channels whose names satisfy a predicate, in the order in which they were created.
+    pub(crate) fn ids_where(&self, predicate: impl Fn(&str) -> bool) -> Vec<ChannelId> {
+        let mut ids: Vec<ChannelId> =
+            self.by_name.iter().filter(|(name, _)| predicate(name)).map(|(_, id)| *id).collect();
+
+        ids.sort_unstable();
+        ids
+    }
+
+    /// The ids of the channels from `first` on, in the order in which they were created.
+    pub(crate) fn ids_from(&self, first: ChannelId) -> impl Iterator<Item = ChannelId> {
+        self.ids.range(first..).copied()
     }
 }
 

@@ -8,14 +8,16 @@ use bytes::Bytes;
 use super::State;
 use super::queue::Destination;
 use super::records::Records;
+use crate::catalog::Documents;
 use crate::channel::Channel;
 use crate::codec::put_text;
 use crate::effect::{OperationError, Outcome};
 use crate::levels::Feature;
-use crate::name::{AUDIT_CHANNEL, ChannelId, Kind};
+use crate::name::{AUDIT_CHANNEL, ChannelId, Kind, Name};
 use crate::operation::{MoveItem, MoveMode, SetQuota};
 use crate::quota::{ChannelLimits, DEAD_LETTER_SUFFIX, QUOTA_PREFIX, Quota, QuotaName, QuotaUsage};
-use crate::quota_table::{Growth, QuotaSet};
+use crate::quota_table::{Growth, QuotaSet, QuotaTable};
+use crate::wildcard::literal_prefix;
 
 /// The tag of a quota's snapshot record.
 pub(crate) const QUOTA: u8 = 52;
@@ -27,6 +29,11 @@ impl State {
         let mut quotas: Vec<&Quota> = self.quotas.iter().map(|(_, quota)| quota).collect();
         quotas.sort_unstable_by_key(|quota| quota.name);
         quotas
+    }
+
+    /// Returns the quotas whose patterns match the name `to`, but not `from`.
+    pub fn quotas_entered(&self, from: &str, to: &str) -> impl Iterator<Item = &Quota> {
+        self.quotas.select(self.quotas.matching(to).without(self.quotas.matching(from)))
     }
 
     /// Returns how many bytes a channel can grow if all channels of its quotas grow alike. `None` means no limit.
@@ -42,42 +49,14 @@ impl State {
         let slot = self.quotas.slot_for(name).ok_or(OperationError::CatalogFull)?;
         let outcome = self.documents.put(entry, &format!("{QUOTA_PREFIX}{name}"), revision, &document)?;
 
-        let quota = if document.is_empty() { None } else { Some(Quota { name, limits, usage: QuotaUsage::default() }) };
-        self.quotas.set(slot, quota);
-        self.count_quota(slot);
+        let old = self.quotas.get(slot);
+        let usage = old.map(|quota| quota.usage).unwrap_or_default();
+        let new = (!document.is_empty()).then_some(Quota { name, limits, usage });
+        let changed = changed_patterns(patterns_of(old), patterns_of(new.as_ref()));
+
+        self.quotas.set(slot, new);
+        reassign_channels_of(self, &changed);
         Ok(outcome)
-    }
-
-    /// Counts the usage of all quotas again: after a snapshot was read, or when a new level changes what they cover.
-    pub(super) fn count_quotas(&mut self) {
-        let slots: Vec<usize> = self.quotas.iter().map(|(slot, _)| slot).collect();
-
-        for slot in slots {
-            self.count_quota(slot);
-        }
-    }
-
-    /// Gives a slot to exactly the channels of its quota, and counts their usage.
-    fn count_quota(&mut self, slot: usize) {
-        let own = QuotaSet::of(slot);
-        let includes_dead_letters = self.documents.supports(Feature::DefaultDeadLetters);
-        let counted = self.quotas.get(slot).map(|quota| quota.usage).unwrap_or_default();
-        self.quotas.replace(own, counted, QuotaUsage::default());
-
-        for channel in self.channels.values_mut() {
-            let name: &str = channel.name();
-            let name = if channel.is_partition() { self.documents.topic_of(name) } else { name };
-            let is_covered = counted_names(channel.kind(), name, includes_dead_letters)
-                .any(|name| self.quotas.get(slot).is_some_and(|quota| quota.limits.covers(name)));
-
-            let quotas = if is_covered { channel.quotas().with(own) } else { channel.quotas().without(own) };
-            if quotas != channel.quotas() {
-                Arc::make_mut(channel).set_quotas(quotas);
-            }
-            if is_covered {
-                self.quotas.replace(own, QuotaUsage::default(), channel.quota_usage());
-            }
-        }
     }
 
     /// Moves a new partition to the quotas of its topic.
@@ -92,9 +71,7 @@ impl State {
 
     /// Returns the quotas that a new channel of this name gets.
     pub(super) fn quotas_for(&self, kind: Kind, name: &str) -> QuotaSet {
-        let names = counted_names(kind, name, self.documents.supports(Feature::DefaultDeadLetters));
-
-        names.map(|name| self.quotas.matching(name)).fold(QuotaSet::default(), QuotaSet::with)
+        quotas_of(&self.quotas, kind, name, self.documents.supports(Feature::DefaultDeadLetters))
     }
 
     /// Returns the growth from storing `bytes` in a channel, which is created unless it has an `id`.
@@ -133,6 +110,67 @@ impl State {
 
         Ok(self.quotas.check(&[channel, messages])?)
     }
+}
+
+/// Gives each channel its quotas: after a snapshot was read, or when a new level changes what they cover.
+pub(super) fn count_quotas(state: &mut State) {
+    if state.quotas.is_empty() {
+        return;
+    }
+
+    for channel in state.channels.values_mut() {
+        reassign(channel, &mut state.quotas, &state.documents);
+    }
+}
+
+fn patterns_of(quota: Option<&Quota>) -> &[Name] {
+    quota.map_or(&[], |quota| &quota.limits.patterns)
+}
+
+/// Returns the patterns that only one of the lists has.
+fn changed_patterns(old: &[Name], new: &[Name]) -> Vec<Name> {
+    old.iter().chain(new).filter(|pattern| old.contains(pattern) != new.contains(pattern)).cloned().collect()
+}
+
+/// Updates the quotas of the channels that may count under these patterns. An entry is applied in one piece, so of the
+/// others it reads only the names. That of a partition or dead-letter queue starts with the one that it counts under.
+fn reassign_channels_of(state: &mut State, patterns: &[Name]) {
+    let mut prefixes: Vec<&str> = patterns.iter().map(|pattern| literal_prefix(pattern.as_str())).collect();
+    prefixes.sort_unstable();
+    prefixes.dedup_by(|longer, shorter| longer.starts_with(*shorter));
+
+    let (Some(first), Some(last)) = (prefixes.first(), prefixes.last()) else { return };
+    let has_prefix = |name: &str| {
+        if name < *first || name > *last {
+            return name.starts_with(last);
+        }
+        name.starts_with(prefixes[prefixes.partition_point(|prefix| *prefix <= name) - 1])
+    };
+
+    for id in state.names.iter().flat_map(|names| names.ids_where(has_prefix)) {
+        if let Some(channel) = state.channels.get_mut(&id) {
+            reassign(channel, &mut state.quotas, &state.documents);
+        }
+    }
+}
+
+/// Moves a channel with its usage to the quotas that match it now.
+fn reassign(channel: &mut Arc<Channel>, table: &mut QuotaTable, documents: &Documents) {
+    let name: &str = channel.name();
+    let name = if channel.is_partition() { documents.topic_of(name) } else { name };
+    let quotas = quotas_of(table, channel.kind(), name, documents.supports(Feature::DefaultDeadLetters));
+
+    if quotas != channel.quotas() {
+        table.replace(channel.quotas(), channel.quota_usage(), QuotaUsage::default());
+        Arc::make_mut(channel).set_quotas(quotas);
+        table.replace(quotas, QuotaUsage::default(), channel.quota_usage());
+    }
+}
+
+fn quotas_of(table: &QuotaTable, kind: Kind, name: &str, includes_dead_letters: bool) -> QuotaSet {
+    let names = counted_names(kind, name, includes_dead_letters);
+
+    names.map(|name| table.matching(name)).fold(QuotaSet::default(), QuotaSet::with)
 }
 
 /// Returns the names under which a channel counts in quotas. The audit trail has none, so that the change of a full

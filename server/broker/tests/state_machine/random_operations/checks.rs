@@ -57,6 +57,19 @@ pub(super) fn check_state(state: &mut State, model: &Model) {
     let counted: Vec<_> = model.quotas.iter().map(|(name, limits)| (*name, model.usage(limits))).collect();
     assert_eq!(quotas, counted, "the usage of quotas");
 
+    let has_offsets =
+        |topic: &&_| state.kafka().partition_channels(topic).chain([*topic]).any(|it| it.kafka().offset_bytes() > 0);
+    let with_offsets: Vec<_> = state.channels(Kind::EventsStore).filter(has_offsets).map(|it| it.id()).collect();
+    assert_eq!(Vec::from_iter(state.kafka().topics_with_offsets().map(|it| it.id())), with_offsets);
+
+    let mut live_bytes = 0;
+    for channel in Kind::ALL.into_iter().flat_map(|kind| state.channels(kind)) {
+        let totals = channel.totals();
+        live_bytes += channel.unpacked_stored_bytes() + channel.packs().stored_bytes();
+        live_bytes += totals.delayed * (totals.sent_bytes / totals.sent.max(1));
+    }
+    assert_eq!(state.live_bytes(), live_bytes, "the running sum of live bytes");
+
     for kind in Kind::ALL {
         let listed: Vec<&str> = state.channels(kind).map(|channel| &**channel.name()).collect();
         let expected: Vec<&str> =
