@@ -52,6 +52,12 @@ impl InFlightSet {
         self.blocks.range((number, 0)..=(number, u64::MAX)).any(|(_, block)| block.held & bit != 0)
     }
 
+    /// Returns the number of nodes at which a message is in flight.
+    pub(super) fn holders(&self, sequence: u64) -> u64 {
+        let (number, bit) = block_and_mask(sequence);
+        self.blocks.range((number, 0)..=(number, u64::MAX)).filter(|(_, block)| block.held & bit != 0).count() as u64
+    }
+
     /// Records that a consumer at `gateway` holds a message and is not settling it. Returns whether it was not yet in
     /// flight there.
     pub(super) fn insert(&mut self, gateway: u64, sequence: u64) -> bool {

@@ -3,8 +3,9 @@
 //! With `fairBy` a lane goes to the back of the line after each delivery. Otherwise the lane with the oldest message is
 //! first. Either way, the cost of finding the next message does not depend on the backlog of other keys.
 //!
-//! A message *occupies* a slot of its lane while it is in flight or unreadable. `orderBy` is the case of a single slot,
-//! which a message also keeps during its backoff.
+//! A message *occupies* a slot of its lane while it is in flight or unreadable, and one for each node if a network
+//! partition has left it in flight at several. `orderBy` is the case of a single slot, which a message also keeps during its
+//! backoff.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -56,6 +57,7 @@ enum Listing {
 /// A message that occupies a slot.
 struct Occupant {
     lane: LaneId,
+    slots: u64,
     /// Whether it was taken out of `waiting`, and so must be put back when it leaves the slot.
     was_taken: bool,
 }
@@ -201,36 +203,40 @@ impl Lanes {
 
                 lane.waiting.pop();
                 lane.occupied += 1;
-                self.occupants.insert(sequence, Occupant { lane: id, was_taken: true });
+                self.occupants.insert(sequence, Occupant { lane: id, slots: 1, was_taken: true });
                 self.update_listing(id);
                 Some(sequence)
             }
         }
     }
 
-    /// Gives a slot to a message that is in flight without having been taken here, even if its lane is full.
-    pub(super) fn occupy(&mut self, sequence: u64, order: DeliveryOrder) {
-        let Some(key) = self.lane_of(order).filter(|_| !self.occupants.contains_key(&sequence)) else { return };
+    /// Gives a message one slot for each of the nodes at which it is in flight, even if its lane is full.
+    pub(super) fn occupy(&mut self, sequence: u64, order: DeliveryOrder, holders: u64) {
+        let Some(key) = self.lane_of(order) else { return };
+        let id = self.occupants.get(&sequence).map(|occupant| occupant.lane).unwrap_or_else(|| self.open(key));
+        let occupant = self.occupants.entry(sequence).or_insert(Occupant { lane: id, slots: 0, was_taken: false });
 
-        let id = self.open(key);
-        self.occupants.insert(sequence, Occupant { lane: id, was_taken: false });
-        self.lanes[id].occupied += 1;
+        self.lanes[id].occupied -= std::mem::replace(&mut occupant.slots, holders);
+        self.lanes[id].occupied += holders;
         self.update_listing(id);
     }
 
     /// Frees the slot of a message that does not return to its lane now. Returns whether it had one.
     pub(super) fn vacate(&mut self, sequence: u64) -> bool {
-        let Some(Occupant { lane: id, .. }) = self.occupants.remove(&sequence) else { return false };
+        let Some(Occupant { lane: id, slots, .. }) = self.occupants.remove(&sequence) else { return false };
 
-        self.lanes[id].occupied -= 1;
+        self.lanes[id].occupied -= slots;
         self.update_listing(id);
         true
     }
 
-    /// Puts a message back into its lane. It keeps its slot if it `is_still_held`, by a consumer at another node for example.
-    pub(super) fn put_back(&mut self, sequence: u64, is_still_held: bool, channel: &Channel) {
+    /// Puts a message back into its lane. It keeps a slot for each of its remaining `holders`.
+    pub(super) fn put_back(&mut self, sequence: u64, holders: u64, channel: &Channel) {
         let was_taken = match self.occupants.get_mut(&sequence) {
-            Some(occupant) if is_still_held => return occupant.was_taken = true,
+            Some(occupant) if holders > 0 => {
+                occupant.was_taken = true;
+                return self.occupy(sequence, channel.order(sequence), holders);
+            }
             Some(occupant) => occupant.was_taken,
             None => true,
         };

@@ -433,7 +433,7 @@ impl Core {
                 self.dispatch.in_flight.acquire(1);
 
                 if let Some(lists) = &mut dispatch.lists {
-                    lists.lanes.occupy(sequence, channel.order(sequence));
+                    lists.lanes.occupy(sequence, channel.order(sequence), dispatch.in_flight.holders(sequence));
                 }
             }
         }

@@ -185,7 +185,7 @@ impl ChannelDispatch {
         match (channel.order(sequence), &mut self.lists) {
             (DeliveryOrder::Priority(priority), Some(lists)) => lists.add_prioritized(priority, sequence, channel),
             (DeliveryOrder::Key(_) | DeliveryOrder::Fair { .. }, Some(lists)) => {
-                lists.lanes.put_back(sequence, self.in_flight.contains(sequence), channel);
+                lists.lanes.put_back(sequence, self.in_flight.holders(sequence), channel);
             }
             // A message at or after the cursor needs no entry, because the cursor will reach it.
             _ => self.released.extend(Some(sequence).filter(|sequence| *sequence < self.cursor)),

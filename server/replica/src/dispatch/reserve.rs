@@ -149,7 +149,9 @@ impl ChannelDispatch {
 
         let lists = self.lists.get_or_insert_with(|| {
             let mut lists = Box::new(WaitingLists::new(mode));
-            self.in_flight.iter().for_each(|sequence| lists.lanes.occupy(sequence, channel.order(sequence)));
+            for sequence in self.in_flight.iter() {
+                lists.lanes.occupy(sequence, channel.order(sequence), self.in_flight.holders(sequence));
+            }
             lists
         });
         let is_complete = lists.scan(channel, MAX_SKIPPED_PER_TURN);
@@ -173,7 +175,7 @@ impl ChannelDispatch {
         {
             self.released.remove(&sequence);
             self.oversized.remove(&sequence);
-            lists.lanes.put_back(sequence, false, channel);
+            lists.lanes.put_back(sequence, 0, channel);
             return Next::Skipped;
         }
 

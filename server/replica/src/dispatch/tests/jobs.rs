@@ -129,6 +129,19 @@ fn a_new_leader_counts_claims_and_leases_against_the_limit_of_a_key() {
 }
 
 #[test]
+fn a_message_in_flight_at_two_nodes_takes_two_slots_of_its_key() {
+    let fixture = Fixture::with_rule(json!({"fairBy": "tags.t", "maxInFlightPerKey": 2}));
+    fixture.publish([fair(1); 3]);
+    assert_eq!(fixture.take(1), [1]);
+
+    fixture.core.lock().claim(NODE + 1, fixture.queue, [1]);
+    assert!(fixture.take(9).is_empty());
+
+    fixture.release(1);
+    assert_eq!(fixture.take(9), [2]);
+}
+
+#[test]
 fn a_lease_is_in_flight_in_a_state_from_a_snapshot() {
     let fixture = Fixture::new();
     fixture.publish([Arrival; 2]);
