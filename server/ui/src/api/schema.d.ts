@@ -3542,8 +3542,10 @@ export interface components {
                  * @description How many of them are in flight.
                  */
                 inFlight: number;
-                /** @description The key. It is empty for the messages without one, and null if it exceeds 1 KiB or cannot be read. */
+                /** @description The key. It is empty for the messages without the tag, and null if it exceeds 1 KiB, cannot be read or is `keyless`. */
                 key?: string | null;
+                /** @description Whether this entry stands for the messages that got no key, such as those that were sent before the rule was set. */
+                keyless: boolean;
                 limitedBy?: components["schemas"]["Restriction"] | null;
                 /** @description When the oldest of them was stored, in RFC 3339. */
                 oldestAt?: string | null;
