@@ -72,9 +72,9 @@ fn rule(tenant: usize) -> (String, Value) {
     (format!("/rules/{kind}/tenant{tenant}.%2A"), json!({"spec": spec}))
 }
 
+/// With longer patterns, the grants of all tenants would exceed the size of the catalog.
 fn grants(tenant: usize, kind: &str) -> Vec<Value> {
-    let grant =
-        |device| json!({"kind": kind, "pattern": format!("tenant{tenant}.device{device}.>"), "rights": ["read"]});
+    let grant = |device| json!({"kind": kind, "pattern": format!("tenant{tenant}.d{device}.>"), "rights": ["read"]});
 
     (0..GRANTS).map(grant).collect()
 }
