@@ -134,7 +134,7 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     // Packing and compaction
     ("least size of a channel's events that is worth a pack", Bytes(maintenance::packs::MIN_PACK_BYTES)),
     ("shortest retention of a channel that is packed by age", Time(maintenance::packs::MIN_PACKED_RETENTION)),
-    ("events that the packer reads in one pass over the log", Bytes(maintenance::packs::SWEEP_WINDOW_BYTES)),
+    ("events that the packer reads from the log at a time", Bytes(maintenance::packs::SWEEP_WINDOW_BYTES)),
     ("size of a pack with several events", Bytes(formats::packs::MAX_PACK_BYTES)),
     ("size of a block of a pack with several events", Bytes(formats::packs::MAX_BLOCK_BYTES)),
     ("size of an event that is compressed", Bytes(formats::packs::MAX_COMPRESSED_BYTES)),
