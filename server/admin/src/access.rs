@@ -134,13 +134,14 @@ fn role(shared: &Shared, parts: &Parts, caller: &Authenticated) -> Role {
     }
 }
 
-/// Requires the content type JSON of a request that may change something. A web page can send a simple request without
-/// a CORS preflight, but not one with this content type. Other callers may leave the header out, as generated clients
-/// do for an operation without a body.
-pub(super) fn require_json(parts: &Parts) -> Result<(), Denied> {
+/// Requires the content type of JSON or of a file in a request that may change something. A web page can send a simple
+/// request without a CORS preflight, but not one with these types. Other callers may leave the header out, as generated
+/// clients do for an operation without a body.
+pub(super) fn require_content_type(parts: &Parts) -> Result<(), Denied> {
     let is_accepted = match parts.headers.get(header::CONTENT_TYPE) {
         Some(kind) => {
-            kind.to_str().unwrap_or_default().trim_start().to_ascii_lowercase().starts_with("application/json")
+            let kind = kind.to_str().unwrap_or_default().trim_start().to_ascii_lowercase();
+            kind.starts_with("application/json") || kind == "application/octet-stream"
         }
         None => !may_be_from_foreign_page(parts),
     };
@@ -208,7 +209,7 @@ fn require(
     alternative: &str,
     is_allowed: impl FnOnce(&Authenticated) -> bool,
 ) -> Result<(), Denied> {
-    require_json(parts)?;
+    require_content_type(parts)?;
     let caller = authenticate(shared, parts)?;
     if is_admin(shared, parts, &caller) || is_allowed(&caller) {
         return Ok(());

@@ -146,19 +146,20 @@ pub struct RejectedMessage {
     pub error: String,
 }
 
-/// Some bytes of a file of JSON lines. The first part starts at the start of the file, and may have any size from 2 bytes.
+/// Says which part of a file a request has. The first part starts at the start of the file, and may have any size from 2
+/// bytes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
-pub struct FilePart {
-    /// The bytes in Base64.
-    pub bytes_base64: String,
-    /// Whether the file ends with them.
+pub struct FilePartQuery {
+    /// Whether the file ends with this part.
     pub is_last: bool,
     /// The `cursor` of the previous response's `next`.
     pub cursor: Option<String>,
     /// The lines before this one are skipped.
     pub from_line: u64,
+    /// Checks the messages, but stores none.
+    pub dry_run: bool,
 }
 
 /// What became of the messages at the start of a part, at most 1000. After a dry run, only `messages` is counted.

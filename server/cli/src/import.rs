@@ -5,8 +5,6 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use kubemq_api::{ChannelKind, FilePartResult, RejectedLines};
 use serde_json::json;
 
@@ -54,10 +52,11 @@ struct Totals {
 
 impl Import {
     pub(crate) async fn run(&self, kind: ChannelKind, broker: &Management) -> Result<CommandOutcome, Failure> {
-        let path = format!("/api/v1/channels/{}/{}/import-file", kind.name(), encode(&self.channel));
+        let channel = format!("/api/v1/channels/{}/{}", kind.name(), encode(&self.channel));
+        let path = format!("{channel}/import-file?fromLine={}", self.from_line);
         let mut totals = Totals::default();
         if self.dry_run || !self.is_stdin() && self.file.is_file() {
-            let checked = self.send_all(broker, &format!("{path}?dryRun=true"), "checked", &mut totals).await;
+            let checked = self.send_all(broker, &format!("{path}&dryRun=true"), "checked", &mut totals).await;
             checked.map_err(|error| Failure::Failed(format!("nothing was imported: {error}")))?;
         }
         if !self.dry_run {
@@ -83,14 +82,6 @@ impl Import {
         Ok(if self.is_stdin() { Box::new(io::stdin()) } else { Box::new(File::open(&self.file)?) })
     }
 
-    /// Returns the JSON of a [`kubemq_api::FilePart`]. Base64 needs no escapes, and serde's search for them would take
-    /// most of the command's time, because this crate is not optimized.
-    fn file_part(&self, bytes: &[u8], is_last: bool, cursor: Option<&str>) -> String {
-        let head = format!(r#"{{"isLast":{is_last},"cursor":{},"fromLine":{}"#, json!(cursor), self.from_line);
-
-        [&head, r#","bytesBase64":""#, &STANDARD.encode(bytes), r#""}"#].concat()
-    }
-
     /// Sends the file in parts, and stops after the first in which a message fails.
     async fn send_all(&self, broker: &Management, path: &str, verb: &str, totals: &mut Totals) -> Result<(), String> {
         let unreadable = |error| format!("could not read {}: {error}", self.file.display());
@@ -98,15 +89,15 @@ impl Import {
         let mut progress = Progress::default();
         let mut unsent = Vec::new();
         let mut size = FIRST_PART_BYTES;
-        let mut cursor: Option<String> = None;
+        let mut cursor = String::new();
 
         loop {
             // One more byte tells whether the part is the last.
             let missing = (size + 1).saturating_sub(unsent.len());
             input.by_ref().take(missing as u64).read_to_end(&mut unsent).map_err(unreadable)?;
-            let part = self.file_part(&unsent[..size.min(unsent.len())], unsent.len() <= size, cursor.as_deref());
+            let part = unsent[..size.min(unsent.len())].to_vec();
 
-            let response = broker.post_encoded(path, part).await;
+            let response = broker.upload(&format!("{path}&isLast={}{cursor}", unsent.len() <= size), part).await;
             let result: FilePartResult = response.map_err(|error| match error {
                 RequestError::Rejected(problem) if problem.status < 500 || problem.status == 503 => problem.detail,
                 error if path.ends_with("dryRun=true") => error.to_string(),
@@ -124,7 +115,7 @@ impl Import {
             let Some(next) = result.next else { return Ok(()) };
             unsent.drain(..next.consumed.min(unsent.len()));
             size = next.bytes;
-            cursor = Some(next.cursor);
+            cursor = format!("&cursor={}", encode(&next.cursor));
         }
     }
 }

@@ -2,12 +2,11 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use kubemq_proto::kubemq::{QueueMessage, QueueMessagePolicy};
 use kubemq_tests::api::Api;
 use kubemq_tests::client::message_with;
 use kubemq_tests::operator::printed;
+use kubemq_tests::rest::Rest;
 use kubemq_tests::{connected, message, shell};
 use serde_json::{Value, json};
 
@@ -104,18 +103,22 @@ async fn a_malformed_import_stores_nothing_and_names_the_message() {
 async fn the_broker_reads_a_file_a_part_at_a_time() {
     let (server, _) = connected().await;
     let api = Api::of(&server);
-    let path = "/channels/queues/q/import-file";
+    let upload = async |query: &str, part: &str| {
+        let path = format!("/api/v1/channels/queues/q/import-file?{query}");
+        let headers = [("Content-Type", "application/octet-stream")];
+        Rest::new(server.http()).call("POST", &path, &headers, part).await.json()
+    };
     let file = "{\"body\":\"x\",\"tags\":{\"v\":1.10,\"id\":12345678901234567890}}\r\n\r\n{\"body\":\"y\"}";
 
-    let first = api.ok("POST", path, &json!({"bytesBase64": STANDARD.encode(&file[..file.len() - 3])})).await;
+    let first = upload("", &file[..file.len() - 3]).await;
     assert_eq!(json!([first["stored"], first["resumeLine"]]), json!([1, 3]));
     let rest = &file[usize::try_from(first["next"]["consumed"].as_u64().unwrap()).unwrap()..];
-    let last = json!({"bytesBase64": STANDARD.encode(rest), "isLast": true, "cursor": first["next"]["cursor"]});
-    assert_eq!(api.ok("POST", path, &last).await["next"], Value::Null);
+    let last = upload(&format!("isLast&cursor={}", first["next"]["cursor"].as_str().unwrap()), rest).await;
+    assert_eq!(json!([last["stored"], last["next"]]), json!([1, null]));
 
     let page = api.ok("POST", "/channels/queues/q/browse", &Value::Null).await;
     assert_eq!(column(&page, "tags"), json!([{"v": "1.10", "id": "12345678901234567890"}, {}]));
-    assert_eq!(api.problem("POST", path, &json!({"cursor": "7"})).await, (422, "/cursor".to_owned()));
+    assert_eq!(upload("cursor=7", "").await["errors"][0]["pointer"], "cursor");
 }
 
 #[tokio::test]

@@ -30,7 +30,7 @@ impl FromRequestParts<Shared> for Call {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, shared: &Shared) -> Result<Self, Problem> {
-        access::require_json(parts)?;
+        access::require_content_type(parts)?;
         let caller = Caller { explains_denials: true, ..access::caller(shared, parts)? };
         let serving = shared.gateway().zip(shared.handles.management.get().cloned());
         let not_serving = || Problem::unavailable("the node is starting or stopping");

@@ -1,16 +1,14 @@
 //! Importing a file of JSON lines, a part at a time. The dashboard and the command line only send its bytes.
 
 use axum::body::Bytes;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use kubemq_api::{DryRunQuery, FilePart, FilePartResult, NextFilePart, RejectedLines};
+use kubemq_api::{FilePartQuery, FilePartResult, NextFilePart, RejectedLines};
 use kubemq_api_codec::import::Importer;
 use kubemq_api_codec::lines::{Batch, Cursor, Line, Part};
 use kubemq_formats::Enqueue;
 use kubemq_gateway::Error;
 use kubemq_management::import::{self, Imported};
 
-use super::extract::{ChannelPath, Json, Path, Query, parse_json};
+use super::extract::{ChannelPath, Json, Path, Query};
 use super::routes::{Routes, routes};
 use super::transfer::{import_problem, importer, read_line};
 use super::uploads::check_values;
@@ -32,20 +30,21 @@ pub(super) fn routes() -> Routes {
     post,
     path = "/channels/{kind}/{name}/import-file",
     tag = "messages",
-    params(ChannelPath, DryRunQuery),
-    request_body(content = FilePart, example = json!({"bytesBase64": "eyJib2R5IjoiaGVsbG8ifQo=", "isLast": true})),
+    params(ChannelPath, FilePartQuery),
+    request_body(content_type = "application/octet-stream", description = "Some bytes of a file of JSON lines."),
     security(("token" = ["send"])),
     responses((status = OK, body = FilePartResult, description = "What became of the messages.")),
 ))]
 async fn import_file_part(
     call: Call,
     Path(ChannelPath { kind, name }): Path<ChannelPath>,
-    Query(DryRunQuery { dry_run }): Query<DryRunQuery>,
+    Query(query): Query<FilePartQuery>,
     body: Bytes,
 ) -> Result<Json<FilePartResult>, Problem> {
     let kind = broker_kind(kind);
     let importer = importer(&call, kind, &name).await?;
-    let (batch, messages) = call.blocking("import", move || read(&importer, &body)).await??;
+    let dry_run = query.dry_run;
+    let (batch, messages) = call.blocking("import", move || read(&importer, &query, &body)).await??;
 
     let imported = if dry_run || messages.is_empty() {
         Imported::default()
@@ -67,14 +66,11 @@ async fn import_file_part(
 }
 
 /// Turns the start of a part into messages to send.
-fn read(importer: &Importer, body: &[u8]) -> Result<(Batch, Vec<Enqueue>), Problem> {
-    let FilePart { bytes_base64, is_last, cursor, from_line } = parse_json(body)?;
-    let not_base64 = |error| Problem::invalid("/bytesBase64", format!("is not Base64: {error}"));
-    let bytes = STANDARD.decode(bytes_base64).map_err(not_base64)?;
-    let not_a_cursor = || Problem::invalid("/cursor", "must be that of the previous response's `next`");
-    let cursor = cursor.map(|text| Cursor::parse(&text).ok_or_else(not_a_cursor)).transpose()?;
+fn read(importer: &Importer, query: &FilePartQuery, bytes: &[u8]) -> Result<(Batch, Vec<Enqueue>), Problem> {
+    let not_a_cursor = || Problem::invalid("cursor", "must be that of the previous response's `next`");
+    let cursor = query.cursor.as_deref().map(|text| Cursor::parse(text).ok_or_else(not_a_cursor)).transpose()?;
 
-    let part = Part { bytes: &bytes, cursor, is_last, first_line: from_line };
+    let part = Part { bytes, cursor, is_last: query.is_last, first_line: query.from_line };
     let max_line_bytes = importer.max_message_bytes.saturating_mul(2).saturating_add(LINE_OVERHEAD_BYTES);
     let mut batch = part.read(importer, max_line_bytes).map_err(|error| Problem::invalid("", error.to_string()))?;
 

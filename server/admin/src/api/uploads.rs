@@ -22,17 +22,18 @@ pub const MAX_UPLOAD_VALUES: usize = 1 << 20;
 /// Returns the limits of a request's body. Those of an upload leave space for one message of the max size.
 pub(crate) fn body_limits(shared: &Shared, parts: &Parts) -> BodyLimits {
     let path = parts.uri.path().strip_prefix(API_PREFIX).unwrap_or_default();
-    // JSON needs up to two bytes for each byte of a body, and a part of a file is in Base64 too.
-    let factor = match path.split('/').collect::<Vec<_>>()[..] {
-        ["", "channels", _, _, "import" | "messages"] | ["", "channels", _, _, _, _, "correct"] => 2,
-        ["", "channels", _, _, "import-file"] => 3,
-        _ => return BODY_LIMITS,
-    };
+    if !matches!(
+        path.split('/').collect::<Vec<_>>()[..],
+        ["", "channels", _, _, "import" | "import-file" | "messages"] | ["", "channels", _, _, _, _, "correct"]
+    ) {
+        return BODY_LIMITS;
+    }
 
     let may_send = || access::caller(shared, parts).is_ok_and(|caller| caller.role != Role::ViewOnly);
     match shared.gateway().filter(|_| parts.method == Method::POST && may_send()) {
         Some(gateway) => {
-            let message_bytes = gateway.limits().max_message_bytes.saturating_mul(factor);
+            // JSON needs up to two bytes for each byte of a body.
+            let message_bytes = gateway.limits().max_message_bytes.saturating_mul(2);
             BodyLimits { max_bytes: message_bytes.saturating_add(BODY_LIMITS.max_bytes), timeout: UPLOAD_TIMEOUT }
         }
         None => BODY_LIMITS,

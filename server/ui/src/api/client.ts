@@ -72,7 +72,7 @@ async function request(call: Call<unknown>, signal: AbortSignal): Promise<Respon
       ...(call.method !== "GET" && { "content-type": "application/json" }),
       ...call.headers,
     },
-    body: JSON.stringify(call.body),
+    body: call.body instanceof ArrayBuffer ? call.body : JSON.stringify(call.body),
     cache: "no-store",
     signal,
   });

@@ -33,6 +33,13 @@ interface ChannelQuery extends NonNullable<Query> {
   limit?: number;
 }
 
+interface FilePartQuery extends NonNullable<Query> {
+  isLast: boolean;
+  cursor?: string;
+  fromLine: number;
+  dryRun: boolean;
+}
+
 export const api = {
   session: () => get<T.SessionInfo>("session"),
   overview: () => get<T.Overview>("overview"),
@@ -59,8 +66,10 @@ export const api = {
   causes: (channel: T.ChannelId, search: T.Browse) => post<T.CausePage>(`${channelPath(channel)}/causes`, search),
   exportMessages: (channel: T.ChannelId, search: T.Browse) =>
     post<T.ExportPage>(`${channelPath(channel)}/export`, search),
-  importFilePart: (channel: T.ChannelId, part: T.FilePart, dryRun: boolean) =>
-    post<T.FilePartResult>(`${channelPath(channel)}/import-file`, part, { dryRun }),
+  importFilePart: (channel: T.ChannelId, bytes: ArrayBuffer, query: FilePartQuery) => ({
+    ...post<T.FilePartResult>(`${channelPath(channel)}/import-file`, bytes, query),
+    headers: { "content-type": "application/octet-stream" },
+  }),
   tail: (channel: T.ChannelId, text?: string) => post<T.TailUpdate>(`${channelPath(channel)}/tail`, { text }),
   message: (channel: T.SeenChannel, message: T.MessageId) =>
     get<T.Message>(messagePath(channel, message), { asOf: channel.asOf }),

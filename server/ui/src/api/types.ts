@@ -26,7 +26,6 @@ export type Exchange = Schemas["Exchange"];
 export type ExchangeBinding = Schemas["ExchangeBinding"];
 export type ExchangeDetails = Schemas["ExchangeDetails"];
 export type ExportPage = Schemas["ExportPage"];
-export type FilePart = Schemas["FilePart"];
 export type FilePartResult = Schemas["FilePartResult"];
 export type NewBinding = Schemas["BindingInput"];
 export type Team = Schemas["Team"];

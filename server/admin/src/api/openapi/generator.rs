@@ -15,7 +15,7 @@ fn generate() -> Value {
     api["info"] = json!({
         "title": "kubemq management API",
         "version": "1",
-        "description": "Send a request body with `Content-Type: application/json`. The \
+        "description": "Send a JSON body with `Content-Type: application/json`. The \
                         security scope of each operation names the permission that it needs.",
     });
     api["servers"] = json!([{"url": API_PREFIX}]);

@@ -25,6 +25,7 @@ use crate::output::{self, CommandOutcome, Failure, Format};
 
 mod discovery;
 
+const JSON: &str = "application/json";
 /// The timeout for finding the management port of the broker at a gRPC address.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The environment variable that gives the server its admin socket.
@@ -100,6 +101,18 @@ struct State {
     first: usize,
 }
 
+/// What a request sends.
+struct Content {
+    media_type: &'static str,
+    bytes: Vec<u8>,
+    /// The revision that the thing at the request's path must still have.
+    revision: Option<u64>,
+}
+
+impl Content {
+    const NONE: Self = Self { media_type: JSON, bytes: Vec::new(), revision: None };
+}
+
 impl Management {
     pub(crate) fn new(connection: Connection, runtime: Runtime) -> Self {
         Self { connection, runtime, state: Mutex::default() }
@@ -123,7 +136,7 @@ impl Management {
     ///
     /// If the broker does not respond, or responds with an error.
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, RequestError> {
-        parse(&self.exchange(Method::GET, path, Vec::new(), None, RESPONSE_TIMEOUT).await?)
+        parse(&self.exchange(Method::GET, path, Content::NONE, RESPONSE_TIMEOUT).await?)
     }
 
     /// Sends a request with a JSON body and returns the response. It is never repeated.
@@ -140,9 +153,11 @@ impl Management {
         self.send_if(method, path, body, None).await
     }
 
-    /// Like [`Self::send`], with a body that is already JSON.
-    pub(crate) async fn post_encoded<T: DeserializeOwned>(&self, path: &str, body: String) -> Result<T, RequestError> {
-        parse(&self.exchange(Method::POST, path, body.into_bytes(), None, RESPONSE_TIMEOUT).await?)
+    /// Like [`Self::send`], for a POST with the bytes of a file.
+    pub(crate) async fn upload<T: DeserializeOwned>(&self, path: &str, bytes: Vec<u8>) -> Result<T, RequestError> {
+        let content = Content { media_type: "application/octet-stream", bytes, revision: None };
+
+        parse(&self.exchange(Method::POST, path, content, RESPONSE_TIMEOUT).await?)
     }
 
     /// Like [`Self::send`]. With a `revision`, the broker rejects the request unless the thing at `path` still has that
@@ -154,8 +169,10 @@ impl Management {
         body: &impl Serialize,
         revision: Option<u64>,
     ) -> Result<T, RequestError> {
-        let body = serde_json::to_vec(body).map_err(|error| Failure::Usage(error.to_string()))?;
-        parse(&self.exchange(method, path, body, revision, RESPONSE_TIMEOUT).await?)
+        let bytes = serde_json::to_vec(body).map_err(|error| Failure::Usage(error.to_string()))?;
+        let content = Content { media_type: JSON, bytes, revision };
+
+        parse(&self.exchange(method, path, content, RESPONSE_TIMEOUT).await?)
     }
 
     /// Sends a GET request of a command that keeps watching. Returns the failure as the inner error if the command
@@ -165,7 +182,7 @@ impl Management {
     ///
     /// If the broker rejects the request for good.
     pub async fn poll<T: DeserializeOwned>(&self, path: &str) -> Result<Result<T, Failure>, Failure> {
-        match self.exchange(Method::GET, path, Vec::new(), None, POLL_TIMEOUT).await {
+        match self.exchange(Method::GET, path, Content::NONE, POLL_TIMEOUT).await {
             Ok(body) => Ok(Ok(parse(&body)?)),
             Err(error) if error.is_temporary() => Ok(Err(error.into())),
             Err(error) => Err(error.into()),
@@ -202,7 +219,7 @@ impl Management {
     /// As [`Self::get`].
     pub async fn download(&self, path: &str) -> Result<Body, RequestError> {
         let (address, channel) = self.connected().await?;
-        let call = self.call(&address, channel, Method::GET, path, Vec::new(), None);
+        let call = self.call(&address, channel, Method::GET, path, Content::NONE);
         self.runtime.clock.timeout(RESPONSE_TIMEOUT, call).await.map_err(|_| timed_out(&address, RESPONSE_TIMEOUT))?
     }
 
@@ -210,13 +227,11 @@ impl Management {
         &self,
         method: Method,
         path: &str,
-        body: Vec<u8>,
-        revision: Option<u64>,
+        content: Content,
         timeout: Duration,
     ) -> Result<Bytes, RequestError> {
         let (address, channel) = self.connected().await?;
-        let exchange =
-            async { read_body(self.call(&address, channel, method, path, body, revision).await?, &address).await };
+        let exchange = async { read_body(self.call(&address, channel, method, path, content).await?, &address).await };
         let result = self.runtime.clock.timeout(timeout, Box::pin(exchange)).await;
         let result = result.unwrap_or_else(|_| Err(timed_out(&address, timeout).into()));
         if result.as_ref().is_err_and(RequestError::is_temporary) {
@@ -267,7 +282,7 @@ impl Management {
     }
 
     async fn check_ready(&self, address: &str, channel: Channel) -> Result<(), Failure> {
-        let probe = self.call(address, channel, Method::GET, "/ready", Vec::new(), None);
+        let probe = self.call(address, channel, Method::GET, "/ready", Content::NONE);
 
         match self.runtime.clock.timeout(client::CONNECT_TIMEOUT, Box::pin(probe)).await {
             Ok(Ok(_)) => Ok(()),
@@ -297,17 +312,16 @@ impl Management {
         channel: Channel,
         method: Method,
         path: &str,
-        body: Vec<u8>,
-        revision: Option<u64>,
+        content: Content,
     ) -> Result<Body, RequestError> {
-        let mut request = Request::new(Body::new(Full::new(Bytes::from(body))));
+        let mut request = Request::new(Body::new(Full::new(Bytes::from(content.bytes))));
         *request.method_mut() = method;
         *request.uri_mut() = path.parse::<Uri>().map_err(|error| Failure::Usage(format!("invalid name: {error}")))?;
         let credentials = self.connection.token()?.call(tonic::Request::new(()));
         *request.headers_mut() =
             credentials.map_err(|status| client::status_failure(&status))?.into_parts().0.into_headers();
-        request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        request.headers_mut().extend(revision.map(|revision| match revision {
+        request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content.media_type));
+        request.headers_mut().extend(content.revision.map(|revision| match revision {
             0 => (IF_NONE_MATCH, HeaderValue::from_static("*")),
             revision => (IF_MATCH, HeaderValue::from(revision)),
         }));

@@ -6,7 +6,6 @@ import type { ChannelId, FilePartResult } from "../../api/types";
 import { FormDialog } from "../../components/Dialog";
 import { Field } from "../../components/Fields";
 import { toast } from "../../components/Toast";
-import { base64Of } from "../../lib/body";
 import { plural, sentence } from "../../lib/format";
 import { useLifetime } from "../../lib/lifetime";
 
@@ -20,9 +19,9 @@ async function* upload(channel: ChannelId, file: Blob, fromLine: number, dryRun:
   let cursor: string | undefined;
 
   for (;;) {
-    const data = new Uint8Array(await file.slice(start, start + size).arrayBuffer());
-    const part = { bytesBase64: base64Of(data), isLast: start + size >= file.size, cursor, fromLine };
-    const result: FilePartResult = await send(api.importFilePart(channel, part, dryRun));
+    const bytes = await file.slice(start, start + size).arrayBuffer();
+    const query = { isLast: start + size >= file.size, cursor, fromLine, dryRun };
+    const result: FilePartResult = await send(api.importFilePart(channel, bytes, query));
     yield result;
 
     if (!result.next) return;
