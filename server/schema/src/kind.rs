@@ -236,7 +236,9 @@ fn is_in_brackets(text: &str) -> bool {
         ']' => depth.checked_sub(1),
         _ => Some(depth),
     });
-    depth.is_some() && inner.parse::<std::net::Ipv6Addr>().is_err()
+    let is_glob = !inner.is_empty() && inner.as_bytes().chunks(3).all(|range| matches!(range, [_, b'-', _]));
+
+    depth.is_some() && !is_glob && inner.parse::<std::net::Ipv6Addr>().is_err()
 }
 
 fn port(text: &str) -> Result<u64, String> {
@@ -278,7 +280,7 @@ mod tests {
         for text in ["[a,b]", r#" ["a", "b"] "#, "[a]", "[]", "[[::1]:1,[::2]:1]"] {
             assert_eq!(Kind::List.parse("list", text).unwrap_err().expected, BARE_LIST, "{text}");
         }
-        for text in ["a,b", "", "[::1]", "[::1],[::2]", "[::1]:1", "[Tt]emp[12]"] {
+        for text in ["a,b", "", "[::1]", "[::1],[::2]", "[::1]:1", "[Tt]emp[12]", "[a-z0-9]"] {
             assert_eq!(Kind::List.parse("list", text), Ok(Value::Text(text.to_owned())));
         }
     }
