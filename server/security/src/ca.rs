@@ -5,7 +5,7 @@ use std::time::Duration;
 use kubemq_runtime::UnixNanos;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, date_time_ymd,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, date_time_ymd,
 };
 
 const SECONDS_PER_DAY: u64 = 24 * 3600;
@@ -40,7 +40,7 @@ impl CertificateAuthority {
     ///
     /// If the system's random number generator fails.
     pub fn create(now: UnixNanos) -> Result<Self, CaError> {
-        Ok(Self { key: KeyPair::generate()?, now })
+        Ok(Self { key: new_key()?, now })
     }
 
     /// Loads a CA from its private key in PEM.
@@ -100,7 +100,7 @@ impl CertificateAuthority {
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         parameters.extended_key_usages = vec![usage];
         parameters.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let certificate = parameters.signed_by(&key, &Issuer::new(self.parameters(), &self.key))?;
         Ok(CertificateAndKey { certificate: certificate.pem(), key: key.serialize_pem() })
     }
@@ -112,6 +112,11 @@ impl CertificateAuthority {
         parameters.not_after = parameters.not_before + validity;
         parameters
     }
+}
+
+/// A server signs once for each connection, which takes many times as long with the library's default, P-384.
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
 
 fn distinguished_name(name: &str) -> DistinguishedName {
