@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasherDefault, DefaultHasher};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -144,6 +145,8 @@ pub(crate) struct Names {
     #[expect(clippy::disallowed_types, reason = "the hasher is deterministic, and no result depends on the order")]
     by_name: std::collections::HashMap<Arc<str>, ChannelId, BuildHasherDefault<DefaultHasher>>,
     ids: BTreeSet<ChannelId>,
+    /// The same names in order, to find those that a pattern may match.
+    sorted: BTreeSet<Arc<str>>,
 }
 
 impl Names {
@@ -154,22 +157,22 @@ impl Names {
     /// Adds a channel. Returns false if another channel has the same name.
     pub(crate) fn insert(&mut self, name: &Arc<str>, id: ChannelId) -> bool {
         self.ids.insert(id);
+        self.sorted.insert(Arc::clone(name));
         self.by_name.insert(Arc::clone(name), id).is_none()
     }
 
     pub(crate) fn remove(&mut self, name: &str) {
         if let Some(id) = self.by_name.remove(name) {
             self.ids.remove(&id);
+            self.sorted.remove(name);
         }
     }
 
-    /// The ids of the channels whose names satisfy a predicate, in the order in which they were created.
-    pub(crate) fn ids_where(&self, predicate: impl Fn(&str) -> bool) -> Vec<ChannelId> {
-        let mut ids: Vec<ChannelId> =
-            self.by_name.iter().filter(|(name, _)| predicate(name)).map(|(_, id)| *id).collect();
+    /// The ids of the channels whose names start with `prefix`.
+    pub(crate) fn ids_with_prefix(&self, prefix: &str) -> impl Iterator<Item = ChannelId> {
+        let from_prefix = self.sorted.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
 
-        ids.sort_unstable();
-        ids
+        from_prefix.take_while(move |name| name.starts_with(prefix)).filter_map(|name| self.get(name))
     }
 
     /// The ids of the channels from `first` on, in the order in which they were created.
@@ -194,6 +197,18 @@ mod tests {
             assert_eq!(Name::new(name).err(), expected, "{name}");
         }
         assert_eq!(Name::from_bytes(Bytes::from_static(&[0xff])).err(), Some(NameError::NotUtf8));
+    }
+
+    #[test]
+    fn a_prefix_finds_the_channels_that_have_it_now() {
+        let mut names = Names::default();
+        for (name, id) in ["b.2", "a", "b", "b.1", "b.3", "c.b."].into_iter().zip(0..) {
+            names.insert(&name.into(), ChannelId(id));
+        }
+        names.remove("b.3");
+
+        assert_eq!(Vec::from_iter(names.ids_with_prefix("b.")), [ChannelId(3), ChannelId(0)]);
+        assert_eq!(names.ids_with_prefix("").count(), 5);
     }
 
     #[test]

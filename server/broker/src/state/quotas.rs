@@ -132,22 +132,16 @@ fn changed_patterns(old: &[Name], new: &[Name]) -> Vec<Name> {
     old.iter().chain(new).filter(|pattern| old.contains(pattern) != new.contains(pattern)).cloned().collect()
 }
 
-/// Updates the quotas of the channels that may count under these patterns. An entry is applied in one piece, so of the
-/// others it reads only the names. That of a partition or dead-letter queue starts with the one that it counts under.
+/// Updates the quotas of the channels that may count under these patterns. An entry is applied in one piece, so it
+/// visits no others. The name of a partition or dead-letter queue starts with the one that it counts under.
 fn reassign_channels_of(state: &mut State, patterns: &[Name]) {
     let mut prefixes: Vec<&str> = patterns.iter().map(|pattern| literal_prefix(pattern.as_str())).collect();
     prefixes.sort_unstable();
     prefixes.dedup_by(|longer, shorter| longer.starts_with(*shorter));
 
-    let (Some(first), Some(last)) = (prefixes.first(), prefixes.last()) else { return };
-    let has_prefix = |name: &str| {
-        if name < *first || name > *last {
-            return name.starts_with(last);
-        }
-        name.starts_with(prefixes[prefixes.partition_point(|prefix| *prefix <= name) - 1])
-    };
+    let with_prefix = |prefix| state.names.iter().flat_map(move |names| names.ids_with_prefix(prefix));
 
-    for id in state.names.iter().flat_map(|names| names.ids_where(has_prefix)) {
+    for id in prefixes.into_iter().flat_map(with_prefix) {
         if let Some(channel) = state.channels.get_mut(&id) {
             reassign(channel, &mut state.quotas, &state.documents);
         }
