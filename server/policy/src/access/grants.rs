@@ -1,7 +1,7 @@
 //! Rights, and the grants that give them to a user.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use kubemq_broker::{Kind, wildcard};
 use serde::de::Error as _;
@@ -115,11 +115,13 @@ fn deserialize_kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Kind, 
 }
 
 /// The grants of one user or group, by pattern. Clones share them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Grants(PatternList<Rights>);
+#[derive(Clone, Debug)]
+pub struct Grants(Arc<LazyLock<PatternList<Rights>, ReadGrants>>);
+
+type ReadGrants = Box<dyn FnOnce() -> PatternList<Rights> + Send>;
 
 /// What a grant allows on the channels of its pattern.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 struct Rights {
     kind: Kind,
     actions: BTreeSet<Action>,
@@ -131,16 +133,18 @@ impl Rights {
     }
 }
 
-impl From<Vec<Grant>> for Grants {
-    fn from(grants: Vec<Grant>) -> Self {
+impl Grants {
+    /// Returns grants that are read when they are first checked, so that a start does not read those of every user.
+    pub fn on_demand(read: impl FnOnce() -> Vec<Grant> + Send + 'static) -> Self {
         let entry = |Grant { kind, pattern, rights }| (pattern, Rights { kind, actions: rights });
+        let list: ReadGrants = Box::new(move || read().into_iter().map(entry).collect::<Vec<_>>().into());
 
-        Self(grants.into_iter().map(entry).collect::<Vec<_>>().into())
+        Self(Arc::new(LazyLock::new(list)))
     }
 }
 
 /// What decides about the access of a user.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct UserRights {
     /// The groups, to which the policy may give further rights.
     pub groups: Arc<[String]>,

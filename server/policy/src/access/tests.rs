@@ -3,7 +3,7 @@ use crate::access::grants::Grant;
 
 fn rights(pattern: &str, right: &str) -> UserRights {
     let grant = Grant::parse("events", pattern, &[right.to_owned()]).unwrap();
-    UserRights { groups: ["shop".to_owned()].into(), grants: vec![vec![grant].into()] }
+    UserRights { groups: ["shop".to_owned()].into(), grants: vec![Grants::on_demand(|| vec![grant])] }
 }
 
 /// Makes `ann` the only user, and signs her in.

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use kubemq_broker::{Documents, Kind};
+use kubemq_broker::{Document, Documents, Kind};
 use kubemq_policy::access::{Access, Action, Grant, Grants, LoginKey, UserRights};
 use kubemq_replica::catalog::{USER_GROUP_PREFIX, USER_PREFIX};
 use kubemq_runtime::sync::watch;
 use parking_lot::RwLock;
 use ring::hmac;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use super::password::{Password, Verifiers};
@@ -22,11 +23,11 @@ const MAX_RETIRED_PASSWORDS: usize = 4;
 /// A user's document in the catalog.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct StoredUser {
+pub struct StoredUser<G = Vec<Grant>> {
     /// Its groups, for the policy, quotas and `api.admins`.
     pub groups: Vec<String>,
     /// What it may do.
-    pub grants: Vec<Grant>,
+    pub grants: G,
     /// What is stored of its password.
     pub verifiers: Verifiers,
     /// When the password was set, in RFC 3339.
@@ -84,7 +85,7 @@ impl KnownPassword {
 }
 
 impl Account {
-    fn new(name: &str, user: StoredUser, before: Option<&Arc<Self>>) -> Self {
+    fn new(name: &str, user: StoredUser<IgnoredAny>, grants: Grants, before: Option<&Arc<Self>>) -> Self {
         let password = |verifiers: Verifiers, is_previous: bool| {
             let known = before.and_then(|account| account.passwords().find(|known| known.verifiers == verifiers));
             let password = known.cloned().unwrap_or_else(|| KnownPassword::new(verifiers));
@@ -96,7 +97,7 @@ impl Account {
         Self {
             name: name.into(),
             groups: user.groups.into(),
-            grants: user.grants.into(),
+            grants,
             current: password(user.verifiers, false),
             previous: user.previous.map(|verifiers| password(verifiers, true)),
         }
@@ -137,7 +138,7 @@ impl Directory {
     pub(super) fn new(access: Access, admin: Option<Verifiers>) -> Self {
         let admin = admin.map(|verifiers| {
             let every_right = |kind| Grant { kind, pattern: ">".to_owned(), rights: Action::ALL.into() };
-            let grants = Vec::from(Kind::ALL.map(every_right)).into();
+            let grants = Grants::on_demand(move || Kind::ALL.map(every_right).into());
             let current = KnownPassword::new(verifiers);
 
             Arc::new(Account { name: ADMIN.into(), groups: Arc::default(), grants, current, previous: None })
@@ -218,14 +219,22 @@ fn remove_lost_passwords(before: &Accounts, after: &Accounts) {
     }
 }
 
-/// A group that is unreadable grants nothing.
+/// Returns the grants in the document of a user or a group. There are none if it is unreadable.
+fn grants_in(document: &Document) -> Grants {
+    let json = document.value.clone();
+
+    Grants::on_demand(move || {
+        serde_json::from_slice(&json).map_or_else(|_| Vec::new(), |it: StoredUserGroup| it.grants)
+    })
+}
+
 fn read_groups(documents: &Documents, before: &Stored) -> GroupGrants {
     let mut groups = GroupGrants::new();
     for (name, document) in documents.list(USER_GROUP_PREFIX) {
         if before.documents.get(&format!("{USER_GROUP_PREFIX}{name}")) == Some(document) {
             groups.extend(before.groups.get(name).map(|grants| (name.to_owned(), grants.clone())));
-        } else if let Ok(group) = serde_json::from_slice::<StoredUserGroup>(&document.value) {
-            groups.insert(name.to_owned(), group.grants.into());
+        } else {
+            groups.insert(name.to_owned(), grants_in(document));
         }
     }
     groups
@@ -238,8 +247,8 @@ fn read_accounts(documents: &Documents, before: &Stored) -> Accounts {
         let previous = before.accounts.get(name);
         if before.documents.get(&format!("{USER_PREFIX}{name}")) == Some(document) {
             accounts.extend(previous.map(|account| (Arc::clone(&account.name), Arc::clone(account))));
-        } else if let Ok(user) = serde_json::from_slice::<StoredUser>(&document.value) {
-            accounts.insert(name.into(), Arc::new(Account::new(name, user, previous)));
+        } else if let Ok(user) = serde_json::from_slice(&document.value) {
+            accounts.insert(name.into(), Arc::new(Account::new(name, user, grants_in(document), previous)));
         }
     }
     accounts
