@@ -153,6 +153,7 @@ impl Calls {
         MessageReader {
             body,
             chunk: Bytes::new(),
+            largest: 0,
             rules,
             reservation: self.admission.ingest.reservation(),
             previous: None,
