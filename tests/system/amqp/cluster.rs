@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use kubemq_amqp_client::protocol::{BasicConsume, ExchangeDeclare, QueueDeclare};
-use kubemq_amqp_client::{Connection, Properties, Table, field, table};
+use kubemq_amqp_client::{Connection, Login, Properties, Table, field, table};
 use kubemq_tests::cluster::{Cluster, NAMES};
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Options, wait_until};
 
 use super::{
-    ACCESS_REFUSED, CONNECTION_FORCED, RESOURCE_LOCKED, close_code, code, connect, drain, exists, next,
+    ACCESS_REFUSED, CONNECTION_FORCED, RESOURCE_LOCKED, close_code, code, connect, drain, exists, log_in, next,
     wait_until_deleted, with_amqp,
 };
 
@@ -28,6 +28,37 @@ async fn send_burst(amqp: &mut Connection, numbers: std::ops::Range<usize>) {
         amqp.put_message("", "sent", &Properties::default(), number.to_string().as_bytes());
     }
     amqp.flush().await.unwrap();
+}
+
+#[tokio::test]
+async fn queues_take_turns_under_the_prefetch_of_their_channel() {
+    let (cluster, [leader, follower, _]) = start().await;
+    cluster.nodes[leader].manage(&["rules", "set", "queues", "paced.*", "maxDeliveryRate=10/s"]).await;
+
+    for (node, group) in [(leader, "near"), (follower, "far"), (leader, "paced.near-"), (follower, "paced.far-")] {
+        let queues = ["a", "b", "c"].map(|name| format!("{group}{name}"));
+        let mut worker = log_in(&cluster.nodes[node], Login { product: "py-amqp", ..Login::default() }).await.unwrap();
+        for queue in &queues {
+            worker.declare(queue, Table::default()).await.unwrap();
+            for _ in 0..30 {
+                worker.put_message("", queue, &Properties::default(), queue.as_bytes());
+            }
+        }
+        worker.synchronize().await.unwrap();
+
+        worker.prefetch(1).await.unwrap();
+        for queue in &queues {
+            worker.consume(queue).await.unwrap();
+        }
+
+        let mut served = BTreeSet::new();
+        for _ in 0..30 {
+            let delivery = worker.delivery().await.unwrap();
+            worker.put_ack(&delivery);
+            served.insert(delivery.text());
+        }
+        assert_eq!(served, BTreeSet::from(queues));
+    }
 }
 
 #[tokio::test]

@@ -323,6 +323,12 @@ impl Core {
         for sequence in sequences {
             if dispatch.in_flight.remove_at(gateway, sequence) {
                 self.dispatch.in_flight.release(1);
+                match &mut dispatch.pace {
+                    Some(pace) if exposure == Exposure::Undelivered => pace.return_turn(sequence),
+                    Some(pace) => pace.keep_turn(sequence),
+                    None => {}
+                }
+
                 if let Some(channel) = channel {
                     dispatch.make_ready(sequence, channel);
                     dispatch.delivered.extend((is_marked && channel.is_unsettled(sequence)).then_some(sequence));

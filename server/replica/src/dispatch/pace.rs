@@ -44,7 +44,7 @@ pub(super) struct Pace {
     written: VecDeque<(u64, QueueKey)>,
     /// From this time on, nothing here delays a delivery.
     pub(super) obsolete_at: u64,
-    /// The queue's latest turns, oldest first, as far as their messages may still turn out to have expired.
+    /// The queue's latest turns, oldest first, as far as it may still turn out that no consumer got them.
     returnable: VecDeque<Turn>,
 }
 
@@ -173,6 +173,13 @@ impl Pace {
 
         while let Some(turn) = self.returnable.pop_back_if(|turn| turn.is_returned) {
             self.last = turn.previous;
+        }
+    }
+
+    /// Records that a consumer may have got a message, so that the schedule never moves back past its turn.
+    pub(super) fn keep_turn(&mut self, sequence: u64) {
+        if let Some(position) = self.returnable.iter().rposition(|turn| turn.sequence == sequence) {
+            self.returnable.drain(..=position);
         }
     }
 

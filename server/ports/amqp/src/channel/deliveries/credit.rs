@@ -64,6 +64,12 @@ impl State {
         self.in_flight += count;
         debug_assert!(credit.used.load(Ordering::Relaxed) <= credit.limit, "a consumer gets no more than its prefetch");
 
+        // The consumer that is woken first gets the channel's next credit, so they take turns.
+        if self.global_prefetch > 0
+            && let Some(position) = self.credits.iter().position(|it| std::ptr::eq(it.as_ptr(), credit))
+        {
+            self.credits[position..].rotate_left(1);
+        }
         self.wake_consumers();
     }
 
