@@ -30,7 +30,7 @@ use bytes::Bytes;
 pub use self::from_tags::{InvalidTag, TagProblem};
 pub use self::properties::Properties;
 pub use self::table::Table;
-pub use self::to_tags::TextHeaders;
+pub use self::to_tags::{TextHeaders, json_tag};
 pub use self::value::Value;
 pub use self::wire::DecodeError;
 

@@ -106,7 +106,13 @@ fn insert_json(tags: &mut Tags, name: &str, value: &Value) {
         tags.insert([PREFIX, "amqp.", name].concat(), wire_form(value));
     }
 
-    tags.insert([PREFIX, "json.", name].concat(), json);
+    tags.insert(json_tag(name), json);
+}
+
+/// Returns the tag of a header that is not text.
+#[must_use]
+pub fn json_tag(header: &str) -> String {
+    [PREFIX, "json.", header].concat()
 }
 
 /// Returns whether the value can be restored from its JSON alone.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kubemq_amqp_client::protocol::{Method, QueueDeclare};
 use kubemq_amqp_client::{Connection, Error, Login, Properties, Table, Value, field, table};
 use kubemq_proto::kubemq::QueueMessage;
+use kubemq_tests::api::Api;
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Options, Server, message, now, shell, wait_until};
@@ -125,6 +126,55 @@ async fn rules_take_turns_by_a_header_limit_deliveries_drop_duplicates_and_pause
     for expected in ["a2", "a3"] {
         assert_eq!(amqp.delivery().await.unwrap().text(), expected);
     }
+}
+
+#[tokio::test]
+async fn a_number_in_a_header_is_the_same_key_as_its_text() {
+    let (server, mut amqp) = connected().await;
+    server.manage(&["rules", "set", "queues", "jobs", "orderBy=tags.customer"]).await;
+    amqp.declare("jobs", Table::default()).await.unwrap();
+
+    amqp.publish_with("", "jobs", &with_headers(table! { "customer": 17 }), "create").await.unwrap();
+    amqp.publish_with("", "jobs", &with_headers(table! { "customer": 17 }), "pay").await.unwrap();
+    amqp.publish_with("", "jobs", &with_headers(table! { "customer": "17" }), "ship").await.unwrap();
+    amqp.publish_with("", "jobs", &with_headers(table! { "customer": 18 }), "other").await.unwrap();
+
+    let held = [next(&mut amqp, "jobs").await, next(&mut amqp, "jobs").await];
+    assert_eq!([held[0].text(), held[1].text()], ["create", "other"]);
+    assert_eq!(amqp.get("jobs").await, Ok(None));
+}
+
+#[tokio::test]
+async fn the_overview_names_a_full_queue_that_rejects_publishes() {
+    let (server, mut amqp) = connected().await;
+    amqp.declare("bounded", table! { "x-max-length": 1, "x-overflow": "reject-publish" }).await.unwrap();
+    amqp.bind("bounded", "amq.fanout", "").await.unwrap();
+
+    for _ in 0..2 {
+        amqp.put_message("amq.fanout", "", &Properties::default(), b"x");
+    }
+    amqp.synchronize().await.unwrap();
+
+    let api = Api::of(&server);
+    let overview = api.get_when("/overview", |it| it["problems"].to_string().contains("sends_rejected")).await;
+    assert!(overview["problems"].as_array().unwrap().iter().any(|it| it["subject"] == "bounded"), "{overview}");
+}
+
+#[tokio::test]
+async fn a_burst_of_publishes_keeps_to_the_send_rate() {
+    let (server, mut amqp) = connected().await;
+    server.manage(&["quotas", "set", "slow", "clients=*", "maxSendRate=50"]).await;
+    amqp.declare("jobs", Table::default()).await.unwrap();
+
+    let started = now();
+    for _ in 0..160 {
+        amqp.put_message("", "jobs", &Properties::default(), b"x");
+    }
+    amqp.synchronize().await.unwrap();
+
+    // A client may be ahead of its rate by one second and one batch.
+    assert_eq!(amqp.confirms, [true; 160]);
+    assert!(now().since(started) >= Duration::from_secs(2));
 }
 
 #[tokio::test]

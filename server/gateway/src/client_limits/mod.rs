@@ -209,7 +209,7 @@ impl Session {
         self.caller.socket.is_some() && !self.limiter().quotas.is_empty()
     }
 
-    fn client_limits(&self, client_id: &str) -> ClientLimits {
+    pub(crate) fn client_limits(&self, client_id: &str) -> ClientLimits {
         if !self.may_be_limited() {
             return ClientLimits::default();
         }

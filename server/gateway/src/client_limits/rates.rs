@@ -14,6 +14,8 @@ use parking_lot::Mutex;
 
 /// A client may be ahead of its rate by this much.
 pub const SEND_BURST: Duration = Duration::from_secs(1);
+/// A batch that the broker forms holds at most what a rate allows in this part of a second.
+const BATCHES_PER_SECOND: u64 = 10;
 /// The max number of clients whose rates a node measures at once.
 pub const MAX_METERED_CLIENTS: usize = 100_000;
 /// The max size of one client's calls that wait for its rates. They hold memory that all clients share. A single call
@@ -38,6 +40,15 @@ impl Sent {
     #[must_use]
     pub fn one(bytes: usize) -> Self {
         Self { messages: 1, bytes }
+    }
+
+    /// Returns whether this is small enough for one batch. A larger one would hold up the client's other sends.
+    pub(crate) fn fits_batch(self, limits: &ClientLimits) -> bool {
+        let fits = |amount: usize, rate: Option<(u64, QuotaName)>| {
+            rate.is_none_or(|(rate, _)| amount as u64 <= rate / BATCHES_PER_SECOND)
+        };
+
+        fits(self.messages, limits.message_rate) && fits(self.bytes, limits.byte_rate)
     }
 }
 

@@ -9,6 +9,7 @@ use kubemq_broker::Kind;
 use kubemq_broker::limits::MAX_NAME_BYTES;
 use kubemq_formats::Message;
 use kubemq_formats::names::{default_dead_letter_queue, forward_queue};
+use kubemq_proto::amqp::json_tag;
 use kubemq_proto::validate::MANAGEMENT_CHANNEL;
 use kubemq_runtime::Random;
 use kubemq_schema::quantities;
@@ -211,11 +212,13 @@ impl Backoff {
 }
 
 impl Tag {
-    /// Returns the tag's value in a message. An empty value counts as missing.
+    /// Returns the tag's value in a message, or else that of an AMQP header of its name, such as a number. An empty
+    /// value counts as missing.
     #[must_use]
     pub fn value<'a>(&self, message: &'a Message) -> Option<&'a str> {
+        let header = |name: &str| message.tags.get(&json_tag(name)).filter(|json| *json != "null");
         let value = match &self.name {
-            Some(name) => message.tags.get(name)?,
+            Some(name) => message.tags.get(name).or_else(|| header(name))?,
             None => &message.metadata,
         };
 

@@ -10,7 +10,7 @@ use kubemq_status::traffic::{PendingSends, Side};
 
 use super::{PreparedRoute, named_channel};
 use crate::Error;
-use crate::client_limits::UncountedSends;
+use crate::client_limits::{Sent, UncountedSends};
 use crate::notices::Rejected;
 use crate::send::Sender;
 use crate::send::producer::without_outcome;
@@ -44,7 +44,7 @@ impl Sender<'_> {
             return vec![self.finish(first, Err(error))];
         }
 
-        let routes = &routes[..self.batch_length(routes)];
+        let routes = &routes[..self.batch_length(routes, &first.client)];
         let outcomes = match self.commit_routes(routes).await {
             Ok(outcomes) => outcomes,
             Err(error) => return vec![self.finish(first, Err(error))],
@@ -82,20 +82,22 @@ impl Sender<'_> {
     }
 
     /// Returns how many of the messages go into the next commit: at least one.
-    fn batch_length(self, routes: &[PreparedRoute]) -> usize {
+    fn batch_length(self, routes: &[PreparedRoute], client: &str) -> usize {
+        let limits = self.session.client_limits(client);
         let has_space = self.sending.arrivals.no_space_error().is_none();
         let has_key_memory = self.sending.arrivals.check_key_memory().is_ok();
         // The first operation keeps the others in order.
         let mut operations = 1;
-        let mut bytes = 0;
+        let mut sent = Sent::default();
 
         let fitting = routes.iter().take_while(|route| {
             operations += route.encoded.operations.len();
-            bytes += route.bytes();
+            sent.messages += 1;
+            sent.bytes += route.bytes();
 
             let is_storable =
                 route.encoded.operations.is_empty() || has_space && (has_key_memory || !route.encoded.adds_keys);
-            is_storable && !exceeds_limits(operations, bytes)
+            is_storable && !exceeds_limits(operations, sent.bytes) && sent.fits_batch(&limits)
         });
         fitting.count().max(1)
     }
@@ -167,7 +169,21 @@ impl Sender<'_> {
                 }
             }
         }
+
+        if receipt.full > 0 {
+            self.report_full(route);
+        }
         Ok(receipt)
+    }
+
+    /// Tells operators that a queue was full, because a sender without confirms does not learn it. The outcome does not
+    /// say which of several queues that was, so their exchange is named.
+    fn report_full(self, route: &PreparedRoute) {
+        let queues = &route.encoded.queues;
+        let (kind, channel) = named_channel(route.via.as_deref().filter(|_| queues.len() > 1), queues.first());
+
+        let rejected = Rejected { channel, client: &route.client, id: &route.id };
+        self.sending.notices.rejected_send(kind, &rejected, &Error::QueueFull);
     }
 
     /// Counts a rejection, and ends the message's span unless the caller may pass it again.
