@@ -168,13 +168,7 @@ impl KafkaAdmin<'_> {
             self.audited(trims, event)
         };
         accepted(self.kafka.commit(vec![change], UNAVAILABLE).await?)?;
-
-        // Without `Feature::GapTrims`, the start passes aborted records only if a record after them is removed.
-        let aborted_start = self.kafka.read(|state| {
-            let partition = locate(state, from).ok()?.partition;
-            partition.extents().any(|(channel, _)| channel.has_aborts()).then(|| partition.offsets().start)
-        });
-        Ok(signed(aborted_start.unwrap_or(first)))
+        Ok(signed(first))
     }
 
     /// Returns all keys of a topic's configuration, sorted. Those of retention show what is in force.
