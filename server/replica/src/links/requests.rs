@@ -191,8 +191,7 @@ impl ResponseCodec<Vec<(SubscriberKey, u64)>> for Link {
     }
 }
 
-/// Asks a node which of some messages of a queue are in flight, and which of its clients hold them. Needs protocol
-/// level 5.
+/// Asks a node which of some messages of a queue are in flight, and which of its clients hold them.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ReadHolders {
     /// The queue of the messages.
