@@ -291,7 +291,6 @@ mod tests {
             "kubemq doctor export --data d --channel a --channel b",
             "kubemq tls create --directory d --host a --client b",
             "kubemq token create orders --ttl 1h --config server.yaml",
-            "kubemq token create orders --life 1h --config server.yaml",
             "kubemq completion bash",
             "kubemq man --directory d",
         ] {

@@ -45,7 +45,7 @@ struct CreateToken {
     #[arg(long, value_name = "NAME")]
     group: Vec<String>,
     /// How long the token is valid, such as 90s, 12h or 30d
-    #[arg(long, alias = "life", value_name = "TIME", default_value = "30d")]
+    #[arg(long, value_name = "TIME", default_value = "30d")]
     ttl: String,
     /// File with the secret or private key to sign with
     #[arg(long, value_name = "FILE", value_parser = kubemq_cli::flags::path())]

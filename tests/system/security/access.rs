@@ -163,7 +163,7 @@ async fn s60_to_s63_calls_need_a_token() {
 async fn stream_ends_when_its_token_expires() {
     let files = SecurityFiles::create(&[]);
     let server = Server::start_with(files.options(&[])).await;
-    let token = files.run(&["token", "create", "orders", "--life", "1s", "--config", "server.yaml"]);
+    let token = files.run(&["token", "create", "orders", "--ttl", "1s", "--config", "server.yaml"]);
     let client = files.connect(&server, None).await.unwrap();
     let subscribe = kubemq_tests::pubsub::subscribe(SubscribeType::Events, "news", "");
     let subscribe = Subscribe { client_id: "orders".into(), ..subscribe };
