@@ -79,7 +79,7 @@ fn is_admin(snapshot: &Snapshot, key: &Key, spec: &Spec) -> bool {
 }
 
 fn has_password(snapshot: &Snapshot, key: &Key) -> bool {
-    let user = snapshot.stored.get(key).and_then(|stored| StoredUser::deserialize(&stored.document).ok());
+    let user = snapshot.stored.get(key).and_then(|stored| <StoredUser>::deserialize(&stored.document).ok());
 
     user.is_some_and(|user| user.verifiers.has_password())
 }
