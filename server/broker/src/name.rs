@@ -1,7 +1,7 @@
 //! A channel's name, id and kind. This module checks that a name is UTF-8 of bounded length; the API layer decides
 //! which characters clients may use.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -145,8 +145,8 @@ pub(crate) struct Names {
     #[expect(clippy::disallowed_types, reason = "the hasher is deterministic, and no result depends on the order")]
     by_name: std::collections::HashMap<Arc<str>, ChannelId, BuildHasherDefault<DefaultHasher>>,
     ids: BTreeSet<ChannelId>,
-    /// The same names in order, to find those that a pattern may match.
-    sorted: BTreeSet<Arc<str>>,
+    /// The same in the order of the names, to find those that a pattern may match.
+    sorted: BTreeMap<Arc<str>, ChannelId>,
 }
 
 impl Names {
@@ -157,7 +157,7 @@ impl Names {
     /// Adds a channel. Returns false if another channel has the same name.
     pub(crate) fn insert(&mut self, name: &Arc<str>, id: ChannelId) -> bool {
         self.ids.insert(id);
-        self.sorted.insert(Arc::clone(name));
+        self.sorted.insert(Arc::clone(name), id);
         self.by_name.insert(Arc::clone(name), id).is_none()
     }
 
@@ -172,7 +172,7 @@ impl Names {
     pub(crate) fn ids_with_prefix(&self, prefix: &str) -> impl Iterator<Item = ChannelId> {
         let from_prefix = self.sorted.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
 
-        from_prefix.take_while(move |name| name.starts_with(prefix)).filter_map(|name| self.get(name))
+        from_prefix.take_while(move |(name, _)| name.starts_with(prefix)).map(|(_, id)| *id)
     }
 
     /// The ids of the channels from `first` on, in the order in which they were created.

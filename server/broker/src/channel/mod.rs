@@ -34,7 +34,7 @@ use crate::timer::after;
 use crate::topic::TopicState;
 
 /// Memory used by an empty channel, excluding its name: the struct and its slots in three trees and a hash map.
-const CHANNEL_BYTES: u64 = 400;
+const CHANNEL_BYTES: u64 = 416;
 
 /// A channel's counters since it was created. They saturate instead of overflowing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
