@@ -18,6 +18,13 @@ use crate::describe::broker_kind;
 /// What a line may have beyond two bytes for each byte of a body.
 const LINE_OVERHEAD_BYTES: usize = 1 << 20;
 
+/// Some bytes of a file of JSON lines.
+#[cfg(all(test, feature = "openapi"))]
+#[derive(utoipa::ToSchema)]
+#[schema(value_type = String, format = Binary)]
+#[expect(dead_code, reason = "it only describes the request's body")]
+struct FilePart(Vec<u8>);
+
 pub(super) fn routes() -> Routes {
     routes! {
         post "/channels/{kind}/{name}/import-file" => import_file_part,
@@ -31,7 +38,7 @@ pub(super) fn routes() -> Routes {
     path = "/channels/{kind}/{name}/import-file",
     tag = "messages",
     params(ChannelPath, FilePartQuery),
-    request_body(content_type = "application/octet-stream", description = "Some bytes of a file of JSON lines."),
+    request_body(content = inline(FilePart), content_type = "application/octet-stream"),
     security(("token" = ["send"])),
     responses((status = OK, body = FilePartResult, description = "What became of the messages.")),
 ))]

@@ -2452,30 +2452,6 @@ export interface components {
             /** @description A JSON pointer into the body, such as `/filter/tags.region`, or the name of a parameter or header. */
             pointer: string;
         };
-        /** @description Some bytes of a file of JSON lines. The first part starts at the start of the file, and may have any size from 2 bytes. */
-        FilePart: {
-            /**
-             * @description The bytes in Base64.
-             * @default
-             */
-            bytesBase64?: string;
-            /**
-             * @description The `cursor` of the previous response's `next`.
-             * @default null
-             */
-            cursor?: string | null;
-            /**
-             * Format: int64
-             * @description The lines before this one are skipped.
-             * @default 0
-             */
-            fromLine?: number;
-            /**
-             * @description Whether the file ends with them.
-             * @default false
-             */
-            isLast?: boolean;
-        };
         /** @description What became of the messages at the start of a part, at most 1000. After a dry run, only `messages` is counted. */
         FilePartResult: {
             /**
@@ -5923,7 +5899,13 @@ export interface operations {
     import_file_part: {
         parameters: {
             query?: {
-                /** @description Checks the request and reports its result, but changes nothing. */
+                /** @description Whether the file ends with this part. */
+                isLast?: boolean;
+                /** @description The `cursor` of the previous response's `next`. */
+                cursor?: string;
+                /** @description The lines before this one are skipped. */
+                fromLine?: number;
+                /** @description Checks the messages, but stores none. */
                 dryRun?: boolean;
             };
             header?: never;
@@ -5937,13 +5919,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                /**
-                 * @example {
-                 *       "bytesBase64": "eyJib2R5IjoiaGVsbG8ifQo=",
-                 *       "isLast": true
-                 *     }
-                 */
-                "application/json": components["schemas"]["FilePart"];
+                "application/octet-stream": string;
             };
         };
         responses: {
