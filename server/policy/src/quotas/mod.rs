@@ -101,10 +101,13 @@ impl ClientQuotas {
         }
 
         revisions.retain(|name, _| !table.quotas.contains_key(name));
-        for (name, revision) in revisions {
-            // An unreadable quota names no client that could be stopped. The state machine still limits its channels.
-            let spec = read_quota(documents, name.as_str()).ok().flatten();
-            table.add(name, revision, spec.unwrap_or_default());
+        // An unreadable quota names no client that could be stopped. The state machine still limits its channels.
+        let read = |name: &QuotaName| read_quota(documents, name.as_str()).ok().flatten().unwrap_or_default();
+        let specs: Vec<QuotaSpec> = revisions.keys().map(read).collect();
+
+        table.by_client.reserve(specs.iter().map(|spec| spec.clients.len()).sum());
+        for ((name, revision), spec) in revisions.into_iter().zip(specs) {
+            table.add(name, revision, spec);
         }
 
         let has_clients = !table.by_client.is_empty() || !table.by_group.is_empty();

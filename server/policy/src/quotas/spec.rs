@@ -72,16 +72,16 @@ impl QuotaSpec {
     }
 
     fn set(&mut self, name: &str, value: &Value) -> Result<(), String> {
-        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let text = || value.as_str().map_or_else(|| value.to_string(), str::to_owned);
 
         match name {
             "channels" => self.channels.patterns = list(value, MAX_QUOTA_PATTERNS, pattern)?,
-            "maxBytes" => self.channels.max_bytes = Some(positive(quantities::size(&text)?)?),
-            "maxChannels" => self.channels.max_channels = Some(positive(quantities::integer(&text, "channels")?)?),
+            "maxBytes" => self.channels.max_bytes = Some(positive(quantities::size(&text())?)?),
+            "maxChannels" => self.channels.max_channels = Some(positive(quantities::integer(&text(), "channels")?)?),
             "clients" => self.clients = list(value, MAX_QUOTA_CLIENTS, client)?,
-            "maxConnections" => self.max_connections = Some(positive(quantities::integer(&text, "connections")?)?),
-            "maxSendRate" => self.max_send_rate = Some(positive(quantities::integer(&text, "messages")?)?),
-            "maxSendByteRate" => self.max_send_byte_rate = Some(positive(quantities::size(&text)?)?),
+            "maxConnections" => self.max_connections = Some(positive(quantities::integer(&text(), "connections")?)?),
+            "maxSendRate" => self.max_send_rate = Some(positive(quantities::integer(&text(), "messages")?)?),
+            "maxSendByteRate" => self.max_send_byte_rate = Some(positive(quantities::size(&text())?)?),
             _ => {
                 let hint = did_you_mean(name, SETTINGS.iter().copied());
                 return Err(format!("not a setting of quotas{hint} (allowed: {})", SETTINGS.join(", ")));
