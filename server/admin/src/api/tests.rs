@@ -237,7 +237,8 @@ async fn no_route_ignores_an_argument() {
     for operation in operations() {
         let separator = if operation.path.contains('?') { '&' } else { '?' };
         let with_parameter = Operation { path: format!("{}{separator}unknown=1", operation.path), ..operation.clone() };
-        let with_field = Operation { body: r#"{"unknown": 1}"#.to_owned(), ..operation };
+        // With the line break, this is also a whole line of a file.
+        let with_field = Operation { body: "{\"unknown\": 1}\n".to_owned(), ..operation };
         // The body of a request that needs no credentials is not read.
         for request in [with_parameter, with_field].iter().filter(|request| request.path != SESSION_PATH) {
             assert_eq!(port.call(request, "127.0.0.1", &[]).await, StatusCode::UNPROCESSABLE_ENTITY, "{request:?}");
