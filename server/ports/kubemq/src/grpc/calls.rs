@@ -153,7 +153,6 @@ impl Calls {
         MessageReader {
             body,
             chunk: Bytes::new(),
-            largest: 0,
             rules,
             reservation: self.admission.ingest.reservation(),
             previous: None,

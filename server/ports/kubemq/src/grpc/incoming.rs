@@ -16,7 +16,6 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use kubemq_gateway::Error;
-use kubemq_listener::http::GRPC_STREAM_WINDOW_BYTES;
 use kubemq_listener::ingest::{IngestBudget, MAX_UNRESERVED_BYTES, Reservation};
 use kubemq_proto::framed::PREFIX_BYTES;
 use kubemq_proto::strings::Rejection;
@@ -76,8 +75,6 @@ pub(super) struct MessageReader {
     /// The memory of the previous message. Unless the call keeps it, it is released when the next one is read.
     pub(super) previous: Option<Reservation>,
     pub(super) keeps_memory: bool,
-    /// The size of the largest message that has arrived.
-    pub(super) largest: usize,
     pub(super) turns: UploadTurns,
     pub(super) clock: Clock,
     /// When the caller's credentials expire. Reading fails from then on.
@@ -192,7 +189,6 @@ impl MessageReader {
         }
 
         let mut message = self.read(length).await?;
-        self.largest = self.largest.max(length);
         if flag == 1 {
             message = Box::pin(self.decompress(&message)).await?;
         }
@@ -214,12 +210,7 @@ impl MessageReader {
 
     async fn assemble(&mut self, length: usize) -> Result<Bytes, Status> {
         let _turn = if length > MAX_UNRESERVED_BYTES { self.turns.clone().wait(length).await } else { None };
-
-        // Growing in steps copies a batch twice. A stream may start with what it has shown that it sends, but with no more
-        // than flow control lets it fill outside the budget anyway.
-        let trusted = (2 * self.largest).min(GRPC_STREAM_WINDOW_BYTES as usize);
-        let mut buffer = Vec::with_capacity(length.min(trusted));
-
+        let mut buffer = Vec::new();
         while buffer.len() < length {
             if self.chunk.is_empty() && !self.fill(false).await? {
                 return Err(Status::internal("Unexpected EOF decoding stream."));
@@ -346,7 +337,6 @@ mod tests {
             reservation: budget.reservation(),
             previous: None,
             keeps_memory: false,
-            largest: 0,
             turns: UploadTurns::new(budget),
             clock,
             expires_at,
