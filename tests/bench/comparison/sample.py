@@ -44,6 +44,8 @@ def measure(broker, load, batch, seconds, queue=None):
         command = client_command(broker, load, batch, seconds, queue or new_queue())
         environment = os.environ | {"GOGC": str(load.gogc)}
         was_quiet = machine.wait_until_quiet()
+        # This broker rejects a poll that comes right after a suspension, because it may have waited in its socket.
+        time.sleep(0.3)
         with subprocess.Popen(
             command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, bufsize=0
         ) as client:
