@@ -2,7 +2,7 @@
 //! the `cluster` commands. It starts first and stops last, so that monitoring can see why a node is not serving.
 //!
 //! This crate translates between HTTP and the operations of the crates below it. It holds nothing that outlives the
-//! process, and it is not optimized, so the messages of the ports for clients must never pass through it.
+//! process, and it is barely optimized, so the messages of the ports for clients must never pass through it.
 //!
 //! The modules are layers, listed here from the top. A module may use only the layers below its own, which
 //! `tests/layers` checks.
