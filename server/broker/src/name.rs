@@ -145,8 +145,8 @@ pub(crate) struct Names {
     #[expect(clippy::disallowed_types, reason = "the hasher is deterministic, and no result depends on the order")]
     by_name: std::collections::HashMap<Arc<str>, ChannelId, BuildHasherDefault<DefaultHasher>>,
     ids: BTreeSet<ChannelId>,
-    /// The same in the order of the names, to find those that a pattern may match.
-    sorted: BTreeMap<Arc<str>, ChannelId>,
+    /// The same in the order of the names. Only a change of a quota needs that, so the first one builds it.
+    sorted: Option<BTreeMap<Arc<str>, ChannelId>>,
 }
 
 impl Names {
@@ -157,20 +157,26 @@ impl Names {
     /// Adds a channel. Returns false if another channel has the same name.
     pub(crate) fn insert(&mut self, name: &Arc<str>, id: ChannelId) -> bool {
         self.ids.insert(id);
-        self.sorted.insert(Arc::clone(name), id);
+        if let Some(sorted) = &mut self.sorted {
+            sorted.insert(Arc::clone(name), id);
+        }
         self.by_name.insert(Arc::clone(name), id).is_none()
     }
 
     pub(crate) fn remove(&mut self, name: &str) {
         if let Some(id) = self.by_name.remove(name) {
             self.ids.remove(&id);
-            self.sorted.remove(name);
+        }
+        if let Some(sorted) = &mut self.sorted {
+            sorted.remove(name);
         }
     }
 
     /// The ids of the channels whose names start with `prefix`.
-    pub(crate) fn ids_with_prefix(&self, prefix: &str) -> impl Iterator<Item = ChannelId> {
-        let from_prefix = self.sorted.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+    pub(crate) fn ids_with_prefix(&mut self, prefix: &str) -> impl Iterator<Item = ChannelId> {
+        let sort = || self.by_name.iter().map(|(name, id)| (Arc::clone(name), *id)).collect();
+        let sorted = self.sorted.get_or_insert_with(sort);
+        let from_prefix = sorted.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
 
         from_prefix.take_while(move |(name, _)| name.starts_with(prefix)).map(|(_, id)| *id)
     }
@@ -205,10 +211,13 @@ mod tests {
         for (name, id) in ["b.2", "a", "b", "b.1", "b.3", "c.b."].into_iter().zip(0..) {
             names.insert(&name.into(), ChannelId(id));
         }
-        names.remove("b.3");
+        assert_eq!(names.ids_with_prefix("b.").count(), 3);
 
-        assert_eq!(Vec::from_iter(names.ids_with_prefix("b.")), [ChannelId(3), ChannelId(0)]);
-        assert_eq!(names.ids_with_prefix("").count(), 5);
+        names.remove("b.3");
+        names.insert(&"b.0".into(), ChannelId(6));
+
+        assert_eq!(Vec::from_iter(names.ids_with_prefix("b.")), [ChannelId(6), ChannelId(3), ChannelId(0)]);
+        assert_eq!(names.ids_with_prefix("").count(), 6);
     }
 
     #[test]

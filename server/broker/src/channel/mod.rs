@@ -33,8 +33,8 @@ use crate::settled::Settled;
 use crate::timer::after;
 use crate::topic::TopicState;
 
-/// Memory used by an empty channel, excluding its name: the struct and its slots in three trees and a hash map.
-const CHANNEL_BYTES: u64 = 416;
+/// Memory used by an empty channel, excluding its name: the struct and its slots in two trees and a hash map.
+const CHANNEL_BYTES: u64 = 376;
 
 /// A channel's counters since it was created. They saturate instead of overflowing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

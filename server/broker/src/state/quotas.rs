@@ -139,11 +139,11 @@ fn reassign_channels_of(state: &mut State, patterns: &[Name]) {
     prefixes.sort_unstable();
     prefixes.dedup_by(|longer, shorter| longer.starts_with(*shorter));
 
-    let with_prefix = |prefix| state.names.iter().flat_map(move |names| names.ids_with_prefix(prefix));
-
-    for id in prefixes.into_iter().flat_map(with_prefix) {
-        if let Some(channel) = state.channels.get_mut(&id) {
-            reassign(channel, &mut state.quotas, &state.documents);
+    for prefix in prefixes {
+        for id in state.names.iter_mut().flat_map(|names| names.ids_with_prefix(prefix)) {
+            if let Some(channel) = state.channels.get_mut(&id) {
+                reassign(channel, &mut state.quotas, &state.documents);
+            }
         }
     }
 }
