@@ -1,9 +1,8 @@
-//! A trie of patterns, with one level for each token. A lookup costs what the name and its matches cost, however many
-//! other patterns there are. Nothing is recursive, so a long name or pattern cannot overflow the stack.
+//! A trie of channel patterns in memory.
 
 use std::hash::{BuildHasherDefault, DefaultHasher};
 
-use super::{ANY, REST};
+use super::{ANY, Edge, PatternTrie, is_open_ended};
 
 /// The position of the root node.
 const ROOT: usize = 0;
@@ -21,41 +20,40 @@ pub struct PatternIndex<T> {
 #[derive(Clone, Debug)]
 struct Node<T> {
     #[expect(clippy::disallowed_types, reason = "the hasher is deterministic, and no result depends on the order")]
-    literals: std::collections::HashMap<Box<str>, usize, BuildHasherDefault<DefaultHasher>>,
-    /// The child for `*`.
-    any: Option<usize>,
-    /// The child for `>`.
-    rest: Option<usize>,
+    words: std::collections::HashMap<Box<[u8]>, usize, BuildHasherDefault<DefaultHasher>>,
+    one: Option<usize>,
+    many: Option<usize>,
     /// The values whose pattern ends at this node.
     values: Vec<T>,
 }
 
 impl<T> Default for Node<T> {
     fn default() -> Self {
-        Self { literals: Default::default(), any: None, rest: None, values: Vec::new() }
+        Self { words: Default::default(), one: None, many: None, values: Vec::new() }
     }
 }
 
 impl<T> Node<T> {
-    fn child(&self, token: &str) -> Option<usize> {
-        match token {
-            ANY => self.any,
-            REST => self.rest,
-            _ => self.literals.get(token).copied(),
+    fn child(&self, edge: Edge<'_>) -> Option<usize> {
+        match edge {
+            Edge::Word(word) => self.words.get(word).copied(),
+            Edge::One => self.one,
+            Edge::Many => self.many,
         }
     }
 
-    fn set_child(&mut self, token: &str, child: Option<usize>) {
-        match (token, child) {
-            (ANY, _) => self.any = child,
-            (REST, _) => self.rest = child,
-            (_, Some(child)) => _ = self.literals.insert(token.into(), child),
-            (_, None) => _ = self.literals.remove(token),
+    fn set_child(&mut self, edge: Edge<'_>, child: Option<usize>) {
+        match (edge, child) {
+            (Edge::Word(word), Some(child)) => _ = self.words.insert(word.into(), child),
+            (Edge::Word(word), None) => _ = self.words.remove(word),
+            (Edge::One, _) => self.one = child,
+            (Edge::Many, _) => self.many = child,
         }
     }
 
-    fn children(&self) -> impl Iterator<Item = usize> {
-        self.literals.values().copied().chain(self.any).chain(self.rest)
+    /// Returns the children that match exactly one word.
+    fn single_children(&self) -> impl Iterator<Item = usize> {
+        self.words.values().copied().chain(self.one)
     }
 }
 
@@ -88,19 +86,19 @@ impl<T> PatternIndex<T> {
     pub fn insert(&mut self, pattern: &str, value: T) {
         let mut at = ROOT;
 
-        for token in pattern.split('.') {
-            at = self.nodes[at].child(token).unwrap_or_else(|| self.add_child(at, token));
+        for edge in edges(pattern) {
+            at = self.nodes[at].child(edge).unwrap_or_else(|| self.add_child(at, edge));
         }
         self.nodes[at].values.push(value);
     }
 
-    fn add_child(&mut self, parent: usize, token: &str) -> usize {
+    fn add_child(&mut self, parent: usize, edge: Edge<'_>) -> usize {
         let child = self.free.pop().unwrap_or_else(|| {
             self.nodes.push(Node::default());
             self.nodes.len() - 1
         });
 
-        self.nodes[parent].set_child(token, Some(child));
+        self.nodes[parent].set_child(edge, Some(child));
         child
     }
 
@@ -108,20 +106,20 @@ impl<T> PatternIndex<T> {
     pub fn remove(&mut self, pattern: &str, predicate: impl Fn(&T) -> bool) -> Option<T> {
         let mut path = Vec::new();
         let mut at = ROOT;
-        for token in pattern.split('.') {
-            path.push((at, token));
-            at = self.nodes[at].child(token)?;
+        for edge in edges(pattern) {
+            path.push((at, edge));
+            at = self.nodes[at].child(edge)?;
         }
 
         let position = self.nodes[at].values.iter().position(predicate)?;
         let removed = self.nodes[at].values.swap_remove(position);
 
-        for (parent, token) in path.into_iter().rev() {
-            if !self.nodes[at].values.is_empty() || self.nodes[at].children().next().is_some() {
+        for (parent, edge) in path.into_iter().rev() {
+            if !self.nodes[at].values.is_empty() || !self.is_leaf(&at) {
                 break;
             }
 
-            self.nodes[parent].set_child(token, None);
+            self.nodes[parent].set_child(edge, None);
             self.nodes[at] = Node::default();
             self.free.push(at);
             at = parent;
@@ -131,68 +129,71 @@ impl<T> PatternIndex<T> {
 
     /// Returns the values whose pattern matches `name`.
     pub fn matching<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a T> {
-        self.walk(name).flatten()
-    }
-
-    /// Visits the nodes that `name` reaches, and returns the values that match at each.
-    fn walk<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a [T]> {
-        let mut next = Some((ROOT, Some(name)));
-        // It allocates only if a token reaches both its own child and that for `*`.
-        let mut branches = Vec::new();
-
-        std::iter::from_fn(move || {
-            let (at, remaining) = next.take().or_else(|| branches.pop())?;
-            let node = &self.nodes[at];
-            let Some(remaining) = remaining else { return Some(node.values.as_slice()) };
-
-            let (token, remaining) = split_first(remaining);
-            // A final `>` is reported below, also if the name ends with one.
-            let is_reported = token == REST && remaining.is_none();
-            let own = node.child(token).filter(|_| token != ANY && !is_reported);
-
-            next = own.or(node.any).map(|child| (child, remaining));
-            if let Some(any) = own.and(node.any) {
-                branches.push((any, remaining));
-            }
-            Some(node.rest.map_or(&[], |rest| self.nodes[rest].values.as_slice()))
-        })
+        self.matching_nodes(Some(name.as_bytes())).flat_map(|at| &self.nodes[at].values)
     }
 
     /// Returns the values whose pattern matches any name that `pattern` matches too. All patterns must have `>` only
     /// at their end.
     #[must_use]
     pub fn overlapping(&self, pattern: &str) -> Vec<&T> {
+        let edges: Vec<Edge<'_>> = edges(pattern).collect();
         let mut found = Vec::new();
-        let mut pending = vec![(ROOT, Some(pattern))];
+        let mut pending = vec![(ROOT, edges.as_slice())];
 
-        while let Some((at, remaining)) = pending.pop() {
+        while let Some((at, edges)) = pending.pop() {
             let node = &self.nodes[at];
-            let Some((token, remaining)) = remaining.map(split_first) else {
-                found.extend(&node.values);
-                continue;
-            };
+            found.extend(node.many.iter().flat_map(|many| &self.nodes[*many].values));
 
-            match token {
-                REST => pending.extend(node.children().flat_map(|child| [(child, None), (child, Some(REST))])),
-                ANY => pending.extend(node.literals.values().map(|child| (*child, remaining))),
-                _ => pending.extend(node.child(token).map(|child| (child, remaining))),
-            }
-            if token != REST {
-                pending.extend(node.any.map(|any| (any, remaining)));
-                pending.extend(node.rest.map(|rest| (rest, None)));
+            match edges {
+                [] => found.extend(&node.values),
+                [Edge::Many, ..] => {
+                    found.extend(&node.values);
+                    pending.extend(node.single_children().map(|child| (child, edges)));
+                }
+                [Edge::One, later @ ..] => pending.extend(node.single_children().map(|child| (child, later))),
+                [word, later @ ..] => {
+                    pending.extend(node.child(*word).into_iter().chain(node.one).map(|child| (child, later)));
+                }
             }
         }
         found
     }
 }
 
-/// Returns the first token of a name, and the others if there are any.
-fn split_first(name: &str) -> (&str, Option<&str>) {
-    name.split_once('.').map_or((name, None), |(token, remaining)| (token, Some(remaining)))
+impl<T> PatternTrie for PatternIndex<T> {
+    type Node = usize;
+
+    fn root(&self) -> usize {
+        ROOT
+    }
+
+    fn child(&self, node: &usize, edge: Edge<'_>) -> Option<usize> {
+        self.nodes[*node].child(edge)
+    }
+
+    fn is_leaf(&self, node: &usize) -> bool {
+        let node = &self.nodes[*node];
+
+        node.words.is_empty() && node.one.is_none() && node.many.is_none()
+    }
+}
+
+/// Returns the steps of a pattern. A final `>` is one word and any number of others.
+fn edges(pattern: &str) -> impl Iterator<Item = Edge<'_>> {
+    let end: &[Edge<'_>] = if is_open_ended(pattern) { &[Edge::One, Edge::Many] } else { &[] };
+    let mut tokens = pattern.split('.');
+    if !end.is_empty() {
+        tokens.next_back();
+    }
+
+    let start = tokens.map(|token| if token == ANY { Edge::One } else { Edge::Word(token.as_bytes()) });
+    start.chain(end.iter().copied())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::super::matches;
     use super::*;
 
@@ -283,18 +284,40 @@ mod tests {
         }
     }
 
+    /// Counts the nodes that lookups reach below the root.
+    struct Counting(PatternIndex<usize>, Cell<usize>);
+
+    impl PatternTrie for Counting {
+        type Node = usize;
+
+        fn root(&self) -> usize {
+            ROOT
+        }
+
+        fn child(&self, node: &usize, edge: Edge<'_>) -> Option<usize> {
+            self.0.child(node, edge).inspect(|_| self.1.update(|count| count + 1))
+        }
+
+        fn is_leaf(&self, node: &usize) -> bool {
+            self.0.is_leaf(node)
+        }
+    }
+
     #[test]
     fn a_lookup_visits_no_more_nodes_among_more_patterns() {
         let visited = |tenants: usize| {
             let of_tenant = |it| [format!("tenant{it}.*"), format!("tenant{it}.orders.>"), format!("*.device{it}")];
             let patterns: Vec<String> = (0..tenants).flat_map(of_tenant).collect();
-            let index = PatternIndex::of_positions(patterns.iter().map(String::as_str));
+            let index = Counting(PatternIndex::of_positions(patterns.iter().map(String::as_str)), Cell::new(0));
 
-            ["tenant3.device5", "tenant3.orders.new.eu", "other.name"].map(|name| index.walk(name).count())
+            ["tenant3.device5", "tenant3.orders.new.eu", "other.name"].map(|name| {
+                index.matching_nodes(Some(name.as_bytes())).for_each(drop);
+                index.1.take()
+            })
         };
 
-        assert_eq!(visited(10), [5, 5, 2]);
-        assert_eq!(visited(10_000), [5, 5, 2]);
+        assert_eq!(visited(10), [4, 6, 1]);
+        assert_eq!(visited(10_000), [4, 6, 1]);
     }
 
     #[test]

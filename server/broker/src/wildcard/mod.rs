@@ -1,8 +1,10 @@
 //! Wildcard patterns for channel names. The functions compare one pattern; a [`PatternIndex`] searches many.
 
 mod index;
+mod trie;
 
 pub use self::index::PatternIndex;
+pub use self::trie::{Edge, PatternTrie};
 
 /// Matches one segment.
 const ANY: &str = "*";
@@ -59,9 +61,11 @@ pub fn reaches_under(pattern: &str, prefix: &str) -> bool {
 /// Returns whether `pattern` matches every name that `other` does, which may be a name or a pattern itself.
 #[must_use]
 pub fn covers(pattern: &str, other: &str) -> bool {
-    let is_open_ended = |text: &str| text == ">" || text.ends_with(".>");
-
     matches(pattern, other) && (is_open_ended(pattern) || !is_open_ended(other))
+}
+
+fn is_open_ended(pattern: &str) -> bool {
+    pattern == REST || pattern.ends_with(".>")
 }
 
 #[cfg(test)]

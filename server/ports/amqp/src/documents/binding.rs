@@ -48,6 +48,11 @@ impl Path {
         &self.0
     }
 
+    /// Returns the prefix of the bindings below this node.
+    pub(crate) fn descendants(&self) -> Vec<u8> {
+        [&self.0[..], &[SEGMENT]].concat()
+    }
+
     /// Returns the prefix of the bindings at exactly this node.
     pub(crate) fn bindings(mut self) -> Vec<u8> {
         self.0.push(END_OF_PATH);
@@ -148,8 +153,8 @@ impl Binding {
     }
 }
 
-/// Splits the key or the pattern of a topic exchange. An empty one has no words.
-pub(crate) fn words(key: &[u8]) -> Vec<&[u8]> {
+/// Splits the pattern of a topic exchange. An empty one has no words.
+fn words(key: &[u8]) -> Vec<&[u8]> {
     if key.is_empty() { Vec::new() } else { key.split(|byte| *byte == b'.').collect() }
 }
 

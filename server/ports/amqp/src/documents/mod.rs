@@ -22,7 +22,7 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use kubemq_broker::{Channel, ChannelId, Condition, Kind, Name, Operation, Step};
 
 pub(crate) use self::arguments::{DeadLetterExchange, Declared, check_consumer_arguments, first_difference};
-pub(crate) use self::binding::{Binding, Path, header_segment, words};
+pub(crate) use self::binding::{Binding, Path, header_segment};
 pub use self::exchange::{ExchangeDeclaration, ExchangeKind};
 pub(crate) use self::exchange::{ExchangeSummary, PREDECLARED};
 pub(crate) use self::holder::{Holder, Owner};

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kubemq_broker::wildcard::{Edge, PatternTrie};
 use kubemq_broker::{Channel, ChannelId};
 use kubemq_proto::amqp::{Table, Value};
 
-use crate::documents::{Binding, ExchangeKind, Path, Unreadable, has_any, header_segment, words};
+use crate::documents::{Binding, ExchangeKind, Path, Unreadable, has_any, header_segment};
 
 /// Returns the destinations of the matching bindings. Some may be void, or repeated.
 pub(super) fn destinations(
@@ -18,7 +19,7 @@ pub(super) fn destinations(
     let paths = match kind {
         ExchangeKind::Direct => keys.iter().map(|key| Path::root().child(key)).collect(),
         ExchangeKind::Fanout => vec![Path::root()],
-        ExchangeKind::Topic => keys.iter().flat_map(|key| topic_paths(exchange, &words(key))).collect(),
+        ExchangeKind::Topic => topic_paths(&TopicBindings(exchange), keys),
         ExchangeKind::Headers => header_paths(exchange, headers),
     };
 
@@ -31,30 +32,41 @@ pub(super) fn destinations(
     Ok(destinations)
 }
 
-/// Returns the nodes whose patterns match all the words.
-fn topic_paths(exchange: &Channel, words: &[&[u8]]) -> Vec<Path> {
-    let mut found = Vec::new();
-    // Each node comes with the number of words that it has matched.
-    let mut pending = vec![(Path::root(), 0)];
-    // Without this, a pattern with many `#` would take exponential time.
-    let mut seen = BTreeSet::new();
+/// Returns the nodes whose patterns match one of the keys, each once. An empty key has no words.
+fn topic_paths(bindings: &TopicBindings<'_>, keys: &[Bytes]) -> Vec<Path> {
+    let names = keys.iter().map(|key| Some(&key[..]).filter(|key| !key.is_empty()));
+    let mut paths: Vec<Path> = names.flat_map(|name| bindings.matching_nodes(name)).collect();
 
-    while let Some((path, matched)) = pending.pop() {
-        let child = |segment: &[u8]| Some(path.child(segment)).filter(|child| has_any(exchange, child.subtree()));
+    paths.sort_unstable();
+    paths.dedup();
+    paths
+}
 
-        if let Some(any_words) = child(b"#") {
-            let unseen = (matched..=words.len()).filter(|matched| seen.insert((any_words.clone(), *matched)));
-            pending.extend(unseen.map(|matched| (any_words.clone(), matched)));
-        }
+/// The patterns of a topic exchange.
+struct TopicBindings<'a>(&'a Channel);
 
-        let Some(word) = words.get(matched) else {
-            found.push(path);
-            continue;
-        };
-        let literal = Some(*word).filter(|word| !matches!(*word, b"*" | b"#")).and_then(child);
-        pending.extend(literal.into_iter().chain(child(b"*")).map(|child| (child, matched + 1)));
+impl PatternTrie for TopicBindings<'_> {
+    type Node = Path;
+
+    fn root(&self) -> Path {
+        Path::root()
     }
-    found
+
+    fn child(&self, node: &Path, edge: Edge<'_>) -> Option<Path> {
+        let segment: &[u8] = match edge {
+            // In a pattern, these are always wildcards.
+            Edge::Word(b"*" | b"#") => return None,
+            Edge::Word(word) => word,
+            Edge::One => b"*",
+            Edge::Many => b"#",
+        };
+
+        Some(node.child(segment)).filter(|child| has_any(self.0, child.subtree()))
+    }
+
+    fn is_leaf(&self, node: &Path) -> bool {
+        !has_any(self.0, &node.descendants())
+    }
 }
 
 /// Returns the nodes whose paths consist only of these headers.
