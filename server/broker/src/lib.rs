@@ -94,6 +94,7 @@ pub use pack::{CleanPoint, Pack, PackSummary, PackedRange, Size};
 pub use quota::{
     ChannelLimits, DEAD_LETTER_SUFFIX, QUOTA_PREFIX, Quota, QuotaExceeded, QuotaLimit, QuotaName, QuotaUsage,
 };
+pub use quota_table::QuotaSet;
 pub use reference::{Reference, Stored};
 pub use runs::{Run, decode_run_block};
 pub use sequences::Sequences;

@@ -9,9 +9,9 @@ use crate::wildcard::PatternIndex;
 
 const _: () = assert!(MAX_QUOTAS <= u128::BITS as usize, "each slot needs a bit");
 
-/// A set of slots. It is kept as bytes because the alignment of a `u128` would enlarge every channel.
+/// A set of slots of quotas. It is kept as bytes because the alignment of a `u128` would enlarge every channel.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct QuotaSet([u8; 16]);
+pub struct QuotaSet([u8; 16]);
 
 impl QuotaSet {
     fn from_bits(bits: u128) -> Self {
@@ -22,11 +22,17 @@ impl QuotaSet {
         u128::from_le_bytes(self.0)
     }
 
-    pub(crate) fn of(slot: usize) -> Self {
+    /// Returns the set of one slot, which is below [`MAX_QUOTAS`].
+    #[inline]
+    #[must_use]
+    pub fn of(slot: usize) -> Self {
         Self::from_bits(1 << slot)
     }
 
-    pub(crate) fn is_empty(self) -> bool {
+    /// Returns whether it has no slot.
+    #[inline]
+    #[must_use]
+    pub fn is_empty(self) -> bool {
         self.bits() == 0
     }
 
@@ -34,15 +40,22 @@ impl QuotaSet {
         self.bits() & (1 << slot) != 0
     }
 
-    pub(crate) fn with(self, other: Self) -> Self {
+    /// Returns the union.
+    #[inline]
+    #[must_use]
+    pub fn with(self, other: Self) -> Self {
         Self::from_bits(self.bits() | other.bits())
     }
 
-    pub(crate) fn without(self, other: Self) -> Self {
+    /// Returns the difference.
+    #[inline]
+    #[must_use]
+    pub fn without(self, other: Self) -> Self {
         Self::from_bits(self.bits() & !other.bits())
     }
 
-    fn slots(self) -> impl Iterator<Item = usize> {
+    /// Returns the slots in ascending order.
+    pub fn slots(self) -> impl Iterator<Item = usize> {
         let mut rest = self.bits();
 
         std::iter::from_fn(move || {

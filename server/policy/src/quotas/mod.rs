@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kubemq_broker::{Documents, QUOTA_PREFIX, QuotaName};
+use kubemq_broker::limits::MAX_QUOTAS;
+use kubemq_broker::{Documents, QUOTA_PREFIX, QuotaName, QuotaSet};
 use kubemq_formats::document::{UnreadableDocument, decode_with};
 use kubemq_runtime::FixedHashMap;
 use parking_lot::RwLock;
@@ -54,19 +55,19 @@ struct Shared {
 
 #[derive(Default)]
 struct Table {
-    /// The quotas that it was built from. A change touches only the clients of its own quota.
-    quotas: BTreeMap<QuotaName, KnownQuota>,
-    by_client: LimitsByName,
-    by_group: LimitsByName,
+    /// The quotas that it was built from, by slot. A change reads only the document of its own quota.
+    quotas: BTreeMap<usize, KnownQuota>,
+    by_client: QuotasByName,
+    by_group: QuotasByName,
 }
 
-/// The limits of each quota that names a client or group.
-type LimitsByName = FixedHashMap<String, Vec<Arc<ClientLimits>>>;
+/// The quotas that name a client or group.
+type QuotasByName = FixedHashMap<String, QuotaSet>;
 
 struct KnownQuota {
+    name: QuotaName,
     revision: u64,
-    clients: Vec<String>,
-    limits: Arc<ClientLimits>,
+    limits: ClientLimits,
 }
 
 impl ClientQuotas {
@@ -83,8 +84,8 @@ impl ClientQuotas {
         let of_groups = groups.iter().filter_map(|group| table.by_group.get(group));
 
         let mut strictest = ClientLimits::default();
-        for limits in of_client.chain(of_groups).flatten() {
-            strictest.restrict(limits);
+        for slot in of_client.chain(of_groups).flat_map(|quotas| quotas.slots()) {
+            strictest.restrict(&table.quotas[&slot].limits);
         }
         strictest
     }
@@ -95,12 +96,11 @@ impl ClientQuotas {
         let mut revisions: BTreeMap<QuotaName, u64> = stored.collect();
         let mut table = self.0.table.write();
 
-        let outdated = table.quotas.iter().filter(|(name, known)| revisions.get(name) != Some(&known.revision));
-        for name in outdated.map(|(name, _)| *name).collect::<Vec<_>>() {
-            table.remove(name);
+        table.retain(|known| revisions.get(&known.name) == Some(&known.revision));
+        for known in table.quotas.values() {
+            revisions.remove(&known.name);
         }
 
-        revisions.retain(|name, _| !table.quotas.contains_key(name));
         // An unreadable quota names no client that could be stopped. The state machine still limits its channels.
         let read = |name: &QuotaName| read_quota(documents, name.as_str()).ok().flatten().unwrap_or_default();
         let specs: Vec<QuotaSpec> = revisions.keys().map(read).collect();
@@ -126,38 +126,39 @@ pub fn read_quota(documents: &Documents, name: &str) -> Result<Option<QuotaSpec>
 
 impl Table {
     fn add(&mut self, name: QuotaName, revision: u64, spec: QuotaSpec) {
-        let limits = Arc::new(ClientLimits {
+        let free = (0..MAX_QUOTAS).find(|slot| !self.quotas.contains_key(slot));
+        debug_assert!(free.is_some(), "the state machine limits the number of quotas");
+        let Some(slot) = free else { return };
+
+        let limits = ClientLimits {
             connections: spec.max_connections.map(|max| (max, name)),
             message_rate: spec.max_send_rate.map(|max| (max, name)),
             byte_rate: spec.max_send_byte_rate.map(|max| (max, name)),
-        });
+        };
+        self.quotas.insert(slot, KnownQuota { name, revision, limits });
 
-        for client in &spec.clients {
-            let (by_name, client) = self.map_of(client);
-            by_name.entry(client.to_owned()).or_default().push(Arc::clone(&limits));
-        }
-        self.quotas.insert(name, KnownQuota { revision, clients: spec.clients, limits });
-    }
-
-    fn remove(&mut self, name: QuotaName) {
-        let Some(quota) = self.quotas.remove(&name) else { return };
-
-        for client in &quota.clients {
-            let (by_name, client) = self.map_of(client);
-            let Some(all) = by_name.get_mut(client) else { continue };
-
-            all.retain(|limits| !Arc::ptr_eq(limits, &quota.limits));
-            if all.is_empty() {
-                by_name.remove(client);
-            }
+        for client in spec.clients {
+            let quotas = match client.strip_prefix(GROUP_PREFIX) {
+                Some(group) => self.by_group.entry(group.to_owned()).or_default(),
+                None => self.by_client.entry(client).or_default(),
+            };
+            *quotas = quotas.with(QuotaSet::of(slot));
         }
     }
 
-    /// Returns the map and the key for an entry of a quota's `clients`.
-    fn map_of<'a>(&mut self, client: &'a str) -> (&mut LimitsByName, &'a str) {
-        match client.strip_prefix(GROUP_PREFIX) {
-            Some(group) => (&mut self.by_group, group),
-            None => (&mut self.by_client, client),
+    /// Removes the quotas that do not satisfy the predicate.
+    fn retain(&mut self, keep: impl Fn(&KnownQuota) -> bool) {
+        let removed = self.quotas.extract_if(.., |_, known| !keep(known));
+        let removed = removed.map(|(slot, _)| QuotaSet::of(slot)).fold(QuotaSet::default(), QuotaSet::with);
+        if removed.is_empty() {
+            return;
+        }
+
+        for by_name in [&mut self.by_client, &mut self.by_group] {
+            by_name.retain(|_, quotas| {
+                *quotas = quotas.without(removed);
+                !quotas.is_empty()
+            });
         }
     }
 }
@@ -186,9 +187,8 @@ mod tests {
         assert_eq!(quotas.limits_of("group:shop", &["orders".to_owned()]), expected);
 
         add("other", r#"{"clients": ["orders"], "maxSendByteRate": "2KiB"}"#);
-        for name in ["all", "shop", "orders"] {
-            quotas.0.table.write().remove(QuotaName::new(name).unwrap());
-        }
+        quotas.0.table.write().retain(|known| known.name.as_str() == "other");
+        add("in-a-freed-slot", r#"{"clients": ["billing"], "maxConnections": 1}"#);
         let expected = ClientLimits { byte_rate: limit(2048, "other"), ..ClientLimits::default() };
         assert_eq!(quotas.limits_of("orders", &["shop".to_owned()]), expected);
 
