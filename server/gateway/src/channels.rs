@@ -28,6 +28,8 @@ use crate::pubsub::Pattern;
 const ACTIVITY_WINDOW: Duration = Duration::from_secs(60);
 /// How long a list waits for the other nodes to report their messages in flight.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The consumers of this many queues are counted at once, which blocks deliveries.
+const QUEUES_PER_COUNT: usize = 2_048;
 
 /// A list of channels of one kind. Each part is sorted by name.
 #[derive(Debug)]
@@ -384,12 +386,29 @@ impl ChannelAdmin<'_> {
                 self.directory.state.read(named).await?
             }
         };
-        for queue in &mut queues {
-            queue.consumers = self.directory.state.view(|view| view.consumer_count(queue.id));
-            queue.last_activity = self.directory.time.past_wall_time(queue.last_activity);
-            consume_budget().await;
+
+        for slice in queues.chunks_mut(QUEUES_PER_COUNT) {
+            let ids: Vec<ChannelId> = slice.iter().map(|queue| queue.id).collect();
+
+            for (queue, consumers) in slice.iter_mut().zip(self.consumer_counts(&ids).await) {
+                queue.consumers = consumers;
+                queue.last_activity = self.directory.time.past_wall_time(queue.last_activity);
+                consume_budget().await;
+            }
         }
         Ok(queues)
+    }
+
+    /// Returns the leader's counts, or else this node's.
+    async fn consumer_counts(self, queues: &[ChannelId]) -> Vec<usize> {
+        let ChannelDirectory { state, leadership, .. } = self.directory;
+
+        if state.supports(Feature::Jobs)
+            && let Some(counts) = Box::pin(leadership.remote_consumer_counts(queues)).await
+        {
+            return counts;
+        }
+        state.view(|view| view.consumer_counts(queues))
     }
 }
 

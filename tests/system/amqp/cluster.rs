@@ -6,7 +6,7 @@ use kubemq_amqp_client::protocol::{BasicConsume, ExchangeDeclare, QueueDeclare};
 use kubemq_amqp_client::{Connection, Login, Properties, Table, field, table};
 use kubemq_tests::cluster::{Cluster, NAMES};
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Options, wait_until};
+use kubemq_tests::{Client, Options, wait_until};
 
 use super::{
     ACCESS_REFUSED, CONNECTION_FORCED, RESOURCE_LOCKED, close_code, code, connect, drain, exists, log_in, next,
@@ -58,6 +58,24 @@ async fn queues_take_turns_under_the_prefetch_of_their_channel() {
             served.insert(delivery.text());
         }
         assert_eq!(served, BTreeSet::from(queues));
+    }
+}
+
+#[tokio::test]
+async fn every_node_counts_the_consumers_of_all_nodes() {
+    let (cluster, _) = start().await;
+    let mut workers = Vec::new();
+    for node in &cluster.nodes {
+        let mut worker = connect(node).await;
+        worker.declare("work", Table::default()).await.unwrap();
+        worker.consume("work").await.unwrap();
+        workers.push(worker);
+    }
+
+    for node in &cluster.nodes {
+        let client = Client::connect(&node.grpc()).await;
+        let counts_all = async || (client.queue_info("work").await.subscribers == 3).then_some(());
+        wait_until("the node to count three consumers", WAIT_TIMEOUT, counts_all).await;
     }
 }
 

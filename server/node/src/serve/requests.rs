@@ -34,6 +34,9 @@ impl ServedLink {
             Incoming::CountReady(request, responder) => {
                 self.respond(responder, server.leader.ready_count(request.queue))
             }
+            Incoming::CountConsumers(request, responder) => {
+                self.respond_now(responder, server.shared_state.view(|view| view.consumer_counts(&request.queues)));
+            }
             Incoming::ReserveRetry(request, responder) => {
                 self.respond(responder, std::future::ready(server.leader.retry_turn(request.queue, request.sequence)));
             }

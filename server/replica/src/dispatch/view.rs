@@ -107,9 +107,11 @@ impl<'a> View<'a> {
         self.0.is_used(channel)
     }
 
-    /// Returns how many consumers wait on a queue; at least one while a consumer holds or peeks at its messages.
-    pub fn consumer_count(&self, channel: ChannelId) -> usize {
-        self.0.consumer_count(channel)
+    /// Returns how many consumers wait on each queue; at least one while a consumer holds or peeks at its messages.
+    /// Only the leader knows those that wait.
+    #[must_use]
+    pub fn consumer_counts(&self, queues: &[ChannelId]) -> Vec<usize> {
+        queues.iter().map(|queue| self.0.consumer_count(*queue)).collect()
     }
 
     /// Returns the sequence and size of the first message of a queue that was skipped and exceeds `max_bytes`.

@@ -39,7 +39,10 @@ struct WireMessage {
         tags = "1, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 16, 18, 20, 21, 22, 23, 26, 28, 95, 96"
     )]
     notification: Option<Notification>,
-    #[prost(oneof = "WireRequest", tags = "2, 13, 14, 15, 17, 19, 24, 25, 27, 30, 32, 40, 50, 51, 52, 53, 60, 71, 81")]
+    #[prost(
+        oneof = "WireRequest",
+        tags = "2, 13, 14, 15, 17, 19, 24, 25, 27, 30, 32, 40, 50, 51, 52, 53, 54, 60, 71, 81"
+    )]
     request: Option<WireRequest>,
 }
 
@@ -100,6 +103,9 @@ pub enum WireRequest {
     /// It lists one sequence.
     #[prost(message, tag = "53")]
     ReserveRetry(HoldersRequest),
+    /// It lists the ids of queues in place of sequences.
+    #[prost(message, tag = "54")]
+    CountConsumers(HoldersRequest),
     #[prost(message, tag = "60")]
     Routed(RoutedRequest),
     #[prost(message, tag = "71")]
@@ -122,6 +128,7 @@ impl WireRequest {
         | Self::Routed(RoutedRequest { call, .. })
         | Self::ReadHolders(HoldersRequest { call, .. })
         | Self::CountReady(HoldersRequest { call, .. })
+        | Self::CountConsumers(HoldersRequest { call, .. })
         | Self::ReserveRetry(HoldersRequest { call, .. })
         | Self::ReadDeliveries(KeysRequest { call, .. })
         | Self::ReplaceStream(StreamRequest { call, .. })

@@ -250,6 +250,25 @@ impl Request for CountReady {
 
 impl JsonResponse for u64 {}
 
+/// Asks the leader how many consumers each of some queues has. Needs protocol level 9.
+#[derive(Clone, Debug, PartialEq)]
+pub struct CountConsumers {
+    /// The queues.
+    pub queues: Vec<ChannelId>,
+}
+
+impl Request for CountConsumers {
+    type Response = Vec<usize>;
+    type Transport = Link;
+
+    fn encode(self) -> EncodedRequest {
+        let sequences = self.queues.iter().map(|queue| queue.0).collect();
+        WireRequest::CountConsumers(HoldersRequest { call: 0, channel: 0, sequences }).into()
+    }
+}
+
+impl JsonResponse for Vec<usize> {}
+
 /// Asks the leader to count the retry of a held message against the rates of its queue. Any other node rejects the request.
 /// Needs protocol level 9.
 #[derive(Clone, Debug, PartialEq)]
@@ -446,6 +465,8 @@ pub enum Incoming {
     ReadDeliveries(ReadDeliveries, Responder<ReadDeliveries>),
     /// Counts the ready messages of a queue.
     CountReady(CountReady, Responder<CountReady>),
+    /// Counts the consumers of some queues.
+    CountConsumers(CountConsumers, Responder<CountConsumers>),
     /// Counts a retry against the rates of a queue.
     ReserveRetry(ReserveRetry, Responder<ReserveRetry>),
     /// Ends a stream that its client has opened again on another node.
@@ -497,6 +518,10 @@ impl Incoming {
             }
             WireRequest::CountReady(HoldersRequest { call, channel, .. }) => {
                 Self::CountReady(CountReady { queue: ChannelId(channel) }, Responder::new(call))
+            }
+            WireRequest::CountConsumers(HoldersRequest { call, sequences, .. }) => {
+                let queues = sequences.into_iter().map(ChannelId).collect();
+                Self::CountConsumers(CountConsumers { queues }, Responder::new(call))
             }
             WireRequest::ReserveRetry(HoldersRequest { call, channel, sequences }) => {
                 let sequence = sequences.first().copied().unwrap_or(0);

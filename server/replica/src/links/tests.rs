@@ -104,6 +104,7 @@ fn requests() {
         "0a0d9a030a080910021a0103220104",
     );
     check_request(super::requests::ReserveRetry { queue: ChannelId(2), sequence: 3 }, "0a0aaa0307080910021a0103");
+    check_request(super::requests::CountConsumers { queues: vec![ChannelId(3)] }, "0a08b2030508091a0103");
     check_request(Flush, "0a03980109");
     check_request(port_request(Route::SETTLEMENTS, Some("c"), "ack"), "0a08c201050809120163");
     check_request(ReadCounters { pattern: 2 }, "0a07ca010408091002");

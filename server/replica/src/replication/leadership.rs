@@ -18,7 +18,7 @@ use crate::dispatch::{RetryTurn, SharedState};
 use crate::links::followers::CLAIM_TIMEOUT;
 use crate::links::message::{Claims, Notification};
 use crate::links::request::Transport as _;
-use crate::links::requests::{CountReady, Register, ReserveRetry};
+use crate::links::requests::{CountConsumers, CountReady, Register, ReserveRetry};
 use crate::links::{FollowerRegistry, Link, Links};
 
 /// Tracks which node leads, and switches this node between leading and following.
@@ -321,6 +321,19 @@ impl Leadership {
         self.raft.read_barrier().await.ok()?;
 
         self.shared_state.queues().ready_count(queue).filter(|_| self.is_leader())
+    }
+
+    /// Asks the leader how many consumers each queue has. Returns `None` if this node is the leader, or none responds.
+    /// Needs level 9.
+    pub async fn remote_consumer_counts(&self, queues: &[ChannelId]) -> Option<Vec<usize>> {
+        let link = self.link_to_leader()?;
+
+        // A request to a leader that hangs would not fail.
+        tokio::select! {
+            biased;
+            () = self.lost_since(self.losses()) => None,
+            counts = link.call(CountConsumers { queues: queues.to_vec() }) => counts.ok(),
+        }
     }
 
     /// Counts the retry of a message that a consumer of this node holds against the rates of its queue, if they allow one
