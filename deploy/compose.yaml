@@ -8,7 +8,7 @@
 name: kubemq
 
 x-node: &node
-  image: kubemq:0.7.0
+  image: kubemq:0.8.0
   environment: &environment
     CLUSTER_PEERS: a=a:5228,b=b:5228,c=c:5228
     CLUSTER_SECRET: ${CLUSTER_SECRET:?set the secret that authenticates the nodes, as shown at the top of this file}

@@ -47,7 +47,7 @@ spec:
             weight: 100
       containers:
         - name: kubemq
-          image: kubemq:0.7.0
+          image: kubemq:0.8.0
           imagePullPolicy: IfNotPresent
           envFrom:
             - secretRef: {name: kubemq}
