@@ -99,7 +99,7 @@ pub fn restore<'a>(
         let node = directory.open().await?;
         let restoring = async {
             let scratch = Scratch { disk: Arc::clone(&directory.disk), path: directory.data.join("restore.temporary") };
-            let summary = copy(CheckingReader::new(input, scratch), &node).await?;
+            let summary = Box::pin(copy(CheckingReader::new(input, scratch), &node)).await?;
 
             let id = directory.write_new_cluster_id().await?;
             let hold = put_operation(HOLD, None, Some(&true)).into_iter().collect();
