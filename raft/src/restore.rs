@@ -2,7 +2,10 @@
 //! corrupt and the log still reaches back far enough. It never starts from a snapshot that ends before the purge point.
 //! It then applies the committed entries that follow.
 
+use std::sync::Arc;
+
 use futures_util::StreamExt as _;
+use futures_util::future::join;
 use kubemq_runtime::chain;
 use kubemq_storage::Error as StorageError;
 use kubemq_storage::log::Log;
@@ -14,23 +17,45 @@ use crate::error::Error;
 use crate::log_store::LogStore;
 use crate::machine::reclaim::ReclaimPlan;
 use crate::machine::{MachineAdapter, Meta};
-use crate::state_machine::RestoreError;
+use crate::state_machine::{PartRange, RestoreError};
 use crate::types;
+use crate::walk::Walk;
 
-/// Restores the snapshot that the log points to, and returns the plan for reclaiming the segments that it barely
-/// references or not at all.
-pub(crate) async fn restore<R: AsyncRuntime>(machine: &MachineAdapter<R>) -> Result<ReclaimPlan, Error> {
-    let Some((_, name)) = machine.shared.log.state().snapshot else { return Ok(ReclaimPlan::default()) };
+/// Restores the snapshot that the log points to, if any.
+pub(crate) async fn restore<R: AsyncRuntime>(machine: &MachineAdapter<R>) -> Result<Option<Restored>, Error> {
+    let Some((_, name)) = machine.shared.log.state().snapshot else { return Ok(None) };
     let meta = restore_newest(machine, &name).await?;
     purge_if_standalone(&machine.shared.log, &meta).await?;
     machine.state.lock().machine.on_snapshot_durable(meta.index());
-    let referenced = machine.state_view().referenced_parts();
-    ReclaimPlan::build(&machine.shared, meta.index(), referenced).await
+
+    Ok(Some(Restored { index: meta.index(), referenced: machine.state_view().referenced_parts() }))
+}
+
+/// What the plan to reclaim space needs of a restored snapshot.
+pub(crate) struct Restored {
+    index: u64,
+    referenced: Walk<Vec<PartRange>>,
+}
+
+/// Applies the committed entries after the snapshot. Another thread meanwhile plans what the snapshot frees.
+pub(crate) async fn replay<R: AsyncRuntime>(
+    machine: &mut MachineAdapter<R>,
+    store: &mut LogStore<R>,
+    restored: Option<Restored>,
+) -> Result<ReclaimPlan, Error> {
+    let shared = Arc::clone(&machine.shared);
+    let planning = async {
+        let Some(Restored { index, referenced }) = restored else { return Ok(ReclaimPlan::default()) };
+        ReclaimPlan::build(&shared, index, referenced).await
+    };
+
+    let (plan, applied) = join(planning, apply_committed(machine, store)).await;
+    applied.and(plan)
 }
 
 /// Applies the entries that the log records as committed. openraft would do this too, but with 64 entries in memory at
 /// a time.
-pub(crate) async fn apply_committed<R: AsyncRuntime>(
+async fn apply_committed<R: AsyncRuntime>(
     machine: &mut MachineAdapter<R>,
     store: &mut LogStore<R>,
 ) -> Result<(), Error> {

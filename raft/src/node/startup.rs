@@ -34,7 +34,7 @@ use crate::maintenance::{EarlySnapshotSchedule, Maintenance, RetryState, reserve
 use crate::membership::MembershipChanges;
 use crate::network::{LogEnd, Peers};
 use crate::options::Options;
-use crate::restore::{apply_committed, restore};
+use crate::restore::{replay, restore};
 use crate::state_machine::{RejectSends, StateMachine};
 use crate::status::{Member, Status};
 use crate::time::{ClusterTime, Stamp, TimeFile, save_time_loop};
@@ -122,7 +122,7 @@ async fn recover<R: AsyncRuntime>(
 
     let reject_sends = machine.reject_sends();
     let mut machine = MachineAdapter::<R>::new(machine, log.clone(), snapshots.clone(), runtime.clone(), options);
-    let reclaim_plan = restore(&machine).await?;
+    let snapshot = restore(&machine).await?;
     // Do this before the first message is stored, or a disk that fills up right away could never be reclaimed.
     reserve_space(&machine.shared, Reserve::Normal).await;
 
@@ -136,7 +136,7 @@ async fn recover<R: AsyncRuntime>(
     let mut store = LogStore::<R>::new(log.clone(), time.clone(), elections.clone(), append_bytes);
     let corruption = store.corruption();
     let typed_error = |error| corruption_or(&corruption, error);
-    apply_committed(&mut machine, &mut store).await.map_err(typed_error)?;
+    let reclaim_plan = replay(&mut machine, &mut store, snapshot).await.map_err(typed_error)?;
 
     let required_end = required_log_end(&mut machine, &mut store, options, &**peers).await;
     let candidacy = Candidacy::new(required_end.map_err(typed_error)?);
