@@ -1,9 +1,8 @@
 //! A channel's name, id and kind. This module checks that a name is UTF-8 of bounded length; the API layer decides
 //! which characters clients may use.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::hash::{BuildHasherDefault, DefaultHasher};
-use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -146,7 +145,25 @@ pub(crate) struct Names {
     by_name: std::collections::HashMap<Arc<str>, ChannelId, BuildHasherDefault<DefaultHasher>>,
     ids: BTreeSet<ChannelId>,
     /// The same in the order of the names. Only a change of a quota needs that, so the first one builds it.
-    sorted: Option<BTreeMap<Arc<str>, ChannelId>>,
+    sorted: Option<BTreeSet<(SortKey, ChannelId)>>,
+}
+
+/// The first bytes of a name, as numbers. Sorting by them reads each name only once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct SortKey(u128, u128);
+
+impl SortKey {
+    fn of(name: &str) -> Self {
+        Self::padded(name, 0)
+    }
+
+    fn padded(name: &str, padding: u8) -> Self {
+        let mut halves = [[padding; size_of::<u128>()]; 2];
+        let length = name.len().min(size_of::<Self>());
+        halves.as_flattened_mut()[..length].copy_from_slice(&name.as_bytes()[..length]);
+
+        Self(u128::from_be_bytes(halves[0]), u128::from_be_bytes(halves[1]))
+    }
 }
 
 impl Names {
@@ -158,27 +175,27 @@ impl Names {
     pub(crate) fn insert(&mut self, name: &Arc<str>, id: ChannelId) -> bool {
         self.ids.insert(id);
         if let Some(sorted) = &mut self.sorted {
-            sorted.insert(Arc::clone(name), id);
+            sorted.insert((SortKey::of(name), id));
         }
         self.by_name.insert(Arc::clone(name), id).is_none()
     }
 
     pub(crate) fn remove(&mut self, name: &str) {
-        if let Some(id) = self.by_name.remove(name) {
-            self.ids.remove(&id);
-        }
+        let Some(id) = self.by_name.remove(name) else { return };
+
+        self.ids.remove(&id);
         if let Some(sorted) = &mut self.sorted {
-            sorted.remove(name);
+            sorted.remove(&(SortKey::of(name), id));
         }
     }
 
-    /// The ids of the channels whose names start with `prefix`.
+    /// The ids of the channels whose names start with `prefix`, or with as much of it as a [`SortKey`] holds.
     pub(crate) fn ids_with_prefix(&mut self, prefix: &str) -> impl Iterator<Item = ChannelId> {
-        let sort = || self.by_name.iter().map(|(name, id)| (Arc::clone(name), *id)).collect();
-        let sorted = self.sorted.get_or_insert_with(sort);
-        let from_prefix = sorted.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        let sort = || self.by_name.iter().map(|(name, id)| (SortKey::of(name), *id)).collect();
+        let first = (SortKey::of(prefix), ChannelId(0));
+        let last = (SortKey::padded(prefix, u8::MAX), ChannelId(u64::MAX));
 
-        from_prefix.take_while(move |(name, _)| name.starts_with(prefix)).map(|(_, id)| *id)
+        self.sorted.get_or_insert_with(sort).range(first..=last).map(|(_, id)| *id)
     }
 
     /// The ids of the channels from `first` on, in the order in which they were created.
@@ -218,6 +235,18 @@ mod tests {
 
         assert_eq!(Vec::from_iter(names.ids_with_prefix("b.")), [ChannelId(6), ChannelId(3), ChannelId(0)]);
         assert_eq!(names.ids_with_prefix("").count(), 6);
+    }
+
+    #[test]
+    fn a_long_prefix_misses_no_channel() {
+        let name = "é".repeat(40);
+        let mut names = Names::default();
+        names.insert(&name.as_str().into(), ChannelId(1));
+        names.insert(&"other".into(), ChannelId(2));
+
+        for length in (2..=name.len()).step_by(2) {
+            assert_eq!(Vec::from_iter(names.ids_with_prefix(&name[..length])), [ChannelId(1)], "{length}");
+        }
     }
 
     #[test]

@@ -133,17 +133,23 @@ fn changed_patterns(old: &[Name], new: &[Name]) -> Vec<Name> {
 }
 
 /// Updates the quotas of the channels that may count under these patterns. An entry is applied in one piece, so it
-/// visits no others. The name of a partition or dead-letter queue starts with the one that it counts under.
+/// must not visit all. The name of a partition or dead-letter queue starts with the one that it counts under.
 fn reassign_channels_of(state: &mut State, patterns: &[Name]) {
     let mut prefixes: Vec<&str> = patterns.iter().map(|pattern| literal_prefix(pattern.as_str())).collect();
     prefixes.sort_unstable();
     prefixes.dedup_by(|longer, shorter| longer.starts_with(*shorter));
 
-    for prefix in prefixes {
-        for id in state.names.iter_mut().flat_map(|names| names.ids_with_prefix(prefix)) {
-            if let Some(channel) = state.channels.get_mut(&id) {
-                reassign(channel, &mut state.quotas, &state.documents);
-            }
+    let mut ids = Vec::new();
+    for names in &mut state.names {
+        prefixes.iter().for_each(|prefix| ids.extend(names.ids_with_prefix(prefix)));
+    }
+    // Channels that were created together are close in memory.
+    ids.sort_unstable();
+    ids.dedup();
+
+    for id in ids {
+        if let Some(channel) = state.channels.get_mut(&id) {
+            reassign(channel, &mut state.quotas, &state.documents);
         }
     }
 }

@@ -115,7 +115,7 @@ fn client(text: &str) -> Result<String, String> {
     if name.is_empty() || name.len() > MAX_NAME_BYTES || name.trim() != name {
         return Err(format!("{text:?} must have a name of 1 to {MAX_NAME_BYTES} bytes, without white space around it"));
     }
-    if text != EVERY_CLIENT && name.contains(['*', '>']) {
+    if text != EVERY_CLIENT && name.bytes().any(|byte| matches!(byte, b'*' | b'>')) {
         return Err(format!("{text:?} cannot be a pattern: use a client id, group:NAME, or * for every client"));
     }
     Ok(text.to_owned())
