@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kubemq_amqp_client::protocol::{BasicConsume, ExchangeDeclare, QueueDeclare};
+use kubemq_amqp_client::protocol::{BasicConsume, BasicQos, ExchangeDeclare, QueueDeclare};
 use kubemq_amqp_client::{Connection, Login, Properties, Table, field, table};
 use kubemq_tests::cluster::{Cluster, NAMES};
 use kubemq_tests::wait::WAIT_TIMEOUT;
@@ -59,6 +59,34 @@ async fn queues_take_turns_under_the_prefetch_of_their_channel() {
         }
         assert_eq!(served, BTreeSet::from(queues));
     }
+}
+
+#[tokio::test]
+async fn queues_take_turns_if_their_consumers_have_a_prefetch_too() {
+    let (cluster, [leader, ..]) = start().await;
+    let queues = ["a", "b", "c"].map(str::to_owned);
+    let mut worker = connect(&cluster.nodes[leader]).await;
+    for queue in &queues {
+        worker.declare(queue, Table::default()).await.unwrap();
+        for _ in 0..40 {
+            worker.put_message("", queue, &Properties::default(), queue.as_bytes());
+        }
+    }
+    worker.synchronize().await.unwrap();
+
+    worker.prefetch(1).await.unwrap();
+    worker.call(BasicQos { prefetch_count: 2, global: true, ..Default::default() }).await.unwrap();
+    for queue in &queues {
+        worker.consume(queue).await.unwrap();
+    }
+
+    let mut served = BTreeSet::new();
+    for _ in 0..40 {
+        let delivery = worker.delivery().await.unwrap();
+        worker.put_ack(&delivery);
+        served.insert(delivery.text());
+    }
+    assert_eq!(served, BTreeSet::from(queues));
 }
 
 #[tokio::test]

@@ -77,7 +77,8 @@ impl State {
         let used = credit.used.fetch_sub(count, Ordering::Relaxed);
         self.in_flight -= count;
 
-        if used >= credit.limit {
+        // Under a global prefetch, all consumers are woken in their turn.
+        if used >= credit.limit && self.global_prefetch == 0 {
             credit.changed.notify_one();
         }
     }
