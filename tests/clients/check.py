@@ -69,7 +69,7 @@ def check_queues():
     call("cancel_job", job.id)
 
     assert call("import_messages", *QUEUE, example("import_messages")).stored == 1
-    assert call("import_file_part", *QUEUE, example("import_file_part")).stored == 1
+    assert call("import_file_part", *QUEUE, b'{"body": "hello"}\n').stored == 1
     call("purge_queue", *QUEUE)
     assert call("get_backlog", *QUEUE).backlog == 0
 

@@ -149,7 +149,8 @@ pub(super) fn require_content_type(parts: &Parts) -> Result<(), Denied> {
         return Ok(());
     }
 
-    let message = "invalid request, the content type must be application/json".to_owned();
+    let message =
+        "invalid request, the content type must be application/json, or application/octet-stream for a file".to_owned();
     Err(Denied { status: StatusCode::BAD_REQUEST, message })
 }
 

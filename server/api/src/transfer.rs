@@ -175,9 +175,10 @@ pub struct FilePartResult {
     pub duplicates: u64,
     /// The others, in order.
     pub rejected: Vec<RejectedLines>,
-    /// The `fromLine` that continues an import which stops here. If the last messages were rejected, as when a queue is
-    /// full, it is the first of those.
+    /// The `fromLine` that continues an import which stops here. If messages were rejected, it is the first of those.
     pub resume_line: u64,
+    /// How many messages after that line were accepted. An import that continues there sends them again.
+    pub accepted_after: u64,
     /// The next part to send, or null at the end of the file.
     pub next: Option<NextFilePart>,
 }

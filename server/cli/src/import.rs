@@ -46,7 +46,7 @@ struct Totals {
     read: u64,
     stored: u64,
     duplicates: u64,
-    /// The line before which every message was stored or rejected.
+    /// The line before which every message was accepted.
     next_line: u64,
 }
 
@@ -152,6 +152,11 @@ fn rejections(result: &FilePartResult) -> String {
     let others: Vec<String> = result.rejected.iter().skip(MAX_LISTED_REJECTIONS).map(range).collect();
     if !others.is_empty() {
         text += &format!("\n  and {}", others.join(", "));
+    }
+
+    if result.accepted_after > 0 {
+        let accepted = units::count(result.accepted_after, "later message");
+        text += &format!("\nIt accepted {accepted}, which a continued import sends again.");
     }
     text
 }

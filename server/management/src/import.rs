@@ -36,6 +36,18 @@ pub fn check(session: &Session, kind: Kind, name: &str) -> Result<(), Management
     }
 }
 
+/// Finds the first message whose policy names a dead-letter queue to which the caller may not send. Returns its index,
+/// that queue and the error.
+#[must_use]
+pub fn first_denied<'a>(session: &Session, messages: &'a [Enqueue]) -> Option<(usize, &'a str, Error)> {
+    messages.iter().enumerate().find_map(|(index, Enqueue { message, policy, .. })| {
+        let queue = Some(policy.as_ref()?.dead_letter_queue.as_str()).filter(|queue| !queue.is_empty())?;
+        let error = session.check(&message.client, Kind::Queue, queue, Action::Send).err()?;
+
+        Some((index, queue, error))
+    })
+}
+
 /// Stores messages of the channel `name` in order. Each succeeds or fails by itself.
 ///
 /// # Errors

@@ -7,10 +7,11 @@ use kubemq_tests::api::Api;
 use kubemq_tests::client::message_with;
 use kubemq_tests::operator::printed;
 use kubemq_tests::rest::Rest;
-use kubemq_tests::{connected, message, shell};
+use kubemq_tests::{Server, connected, message, shell};
 use serde_json::{Value, json};
 
 use super::browse::column;
+use crate::security::users::{ADMIN, PASSWORD, api_as, with_users};
 
 #[tokio::test]
 async fn exported_messages_are_imported_byte_for_byte() {
@@ -135,4 +136,32 @@ async fn an_import_obeys_the_rules_and_continues_where_it_stopped() {
     printed(&shell::run(&server, &["queues", "import", "orders", "-", "--from-line", "4"], &lines).await, 0);
     server.wait_for_queue("orders", &["c", "d"]).await;
     assert_eq!(column(&api.get("/audit?search=channel.import").await, "details")[0]["messages"], 2);
+}
+
+#[tokio::test]
+async fn an_import_continues_at_the_first_rejected_line_although_a_later_one_fitted() {
+    let (server, _) = connected().await;
+    Api::of(&server).ok("PUT", "/rules/queues/orders", &json!({"spec": {"maxBytes": "10KiB"}})).await;
+    let lines = [6_000, 6_000, 10, 6_000].map(|size| format!("{}\n", json!({"body": "x".repeat(size)}))).concat();
+
+    let stopped = printed(&shell::run(&server, &["queues", "import", "orders", "-"], &lines).await, 1);
+    for text in ["line 2: ", "line 4: ", "accepted 1 later message,", "--from-line 2"] {
+        assert!(stopped.contains(text), "{stopped}");
+    }
+}
+
+#[tokio::test]
+async fn the_check_of_a_file_finds_a_dead_letter_queue_without_the_right() {
+    let server = Server::start_with(with_users()).await;
+    let grants = json!([{"kind": "queues", "pattern": "orders", "rights": ["send"]}]);
+    api_as(&server, ADMIN).ok("PUT", "/users/shop", &json!({"spec": {"grants": grants}, "password": PASSWORD})).await;
+    let limited = json!({"body": "b", "policy": {"maxReceiveCount": 3, "deadLetterQueue": "dead"}});
+
+    let token = format!("shop:{PASSWORD}");
+    let headers = [("Content-Type", "application/octet-stream"), ("Authorization", token.as_str())];
+    let path = "/api/v1/channels/queues/orders/import-file?isLast&dryRun=true";
+    let file = format!("{}\n{limited}\n", json!({"body": "a"}));
+    let problem = Rest::new(server.http()).call("POST", path, &headers, &file).await.json();
+
+    assert!(problem["detail"].as_str().unwrap().contains("line 2, dead-letter queue \"dead\""), "{problem}");
 }

@@ -32,7 +32,7 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Imports the messages at the start of a part of an exported file, and says which part to send next. If one of them is
-/// malformed, none is stored, and the error names its line.
+/// malformed or names a dead-letter queue without the right to it, none is stored, and the error names its line.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/channels/{kind}/{name}/import-file",
@@ -53,6 +53,13 @@ async fn import_file_part(
     let dry_run = query.dry_run;
     let (batch, messages) = call.blocking("import", move || read(&importer, &query, &body)).await??;
 
+    if let Some((index, queue, error)) = import::first_denied(&call.session, &messages) {
+        return Err(Problem::invalid(
+            "",
+            format!("line {}, dead-letter queue {queue:?}: {error}", batch.numbers[index]),
+        ));
+    }
+
     let imported = if dry_run || messages.is_empty() {
         Imported::default()
     } else {
@@ -60,13 +67,14 @@ async fn import_file_part(
     };
 
     let rejected = rejected_lines(&imported.rejected, &batch.numbers);
-    let last_rejected = rejected.last().filter(|lines| batch.numbers.last() == Some(&lines.last));
+    let accepted = imported.rejected.first().map(|(first, _)| batch.numbers.len() - first - imported.rejected.len());
     let next = |bytes| NextFilePart { consumed: batch.consumed, bytes, cursor: batch.cursor.to_string() };
     Ok(Json(FilePartResult {
         messages: batch.numbers.len() as u64,
         stored: imported.stored,
         duplicates: imported.duplicates,
-        resume_line: last_rejected.map_or(batch.cursor.line, |lines| lines.first),
+        resume_line: rejected.first().map_or(batch.cursor.line, |lines| lines.first),
+        accepted_after: accepted.unwrap_or(0) as u64,
         rejected,
         next: batch.next_bytes.map(next),
     }))

@@ -494,7 +494,7 @@ export interface paths {
         put?: never;
         /**
          * Imports the messages at the start of a part of an exported file, and says which part to send next. If one of them is
-         *     malformed, none is stored, and the error names its line.
+         *     malformed or names a dead-letter queue without the right to it, none is stored, and the error names its line.
          */
         post: operations["import_file_part"];
         delete?: never;
@@ -2456,6 +2456,11 @@ export interface components {
         FilePartResult: {
             /**
              * Format: int64
+             * @description How many messages after that line were accepted. An import that continues there sends them again.
+             */
+            acceptedAfter: number;
+            /**
+             * Format: int64
              * @description How many were not stored, because the channel's `dedupBy` rule remembers their keys.
              */
             duplicates: number;
@@ -2469,8 +2474,7 @@ export interface components {
             rejected: components["schemas"]["RejectedLines"][];
             /**
              * Format: int64
-             * @description The `fromLine` that continues an import which stops here. If the last messages were rejected, as when a queue is
-             *     full, it is the first of those.
+             * @description The `fromLine` that continues an import which stops here. If messages were rejected, it is the first of those.
              */
             resumeLine: number;
             /**

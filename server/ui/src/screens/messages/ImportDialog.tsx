@@ -31,9 +31,15 @@ async function* upload(channel: ChannelId, file: Blob, fromLine: number, dryRun:
   }
 }
 
-function describeRejections({ rejected }: FilePartResult): string {
+function describeRejections({ rejected, acceptedAfter }: FilePartResult): string {
   const range = (first: number, last: number) => (first === last ? `Line ${first}` : `Lines ${first} to ${last}`);
-  return rejected.map(({ first, last, error }) => `${range(first, last)}: ${error}.`).join(" ");
+  const sentences = rejected.map(({ first, last, error }) => `${range(first, last)}: ${error}.`);
+
+  if (acceptedAfter > 0) {
+    const accepted = plural(acceptedAfter, "later message");
+    sentences.push(`The broker accepted ${accepted}, which a continued import sends again.`);
+  }
+  return sentences.join(" ");
 }
 
 /** How far an import has come. */
