@@ -6,7 +6,7 @@ metadata:
   name: kubemq
   labels: {app: kubemq}
   annotations:
-    checksum/pod: "287bd250c693eccd65a7ae4c9797919ba223914336b81affc8168b6b561361f7"
+    checksum/pod: "66440277d2917c04913eeec66dc62c804b7fc8fda79dc51327c4eb1666cca6c2"
 spec:
   serviceName: kubemq
   replicas: 3
