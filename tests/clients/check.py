@@ -165,6 +165,15 @@ def check_teams():
     assert call("export_definitions", "shop.").items == []
 
 
+def check_exchanges():
+    assert call("declare_topology", example("declare_topology")).exchanges[0].created
+    assert "events" in [exchange.name for exchange in call("list_exchanges").items]
+    assert call("get_exchange", "events").binding_count == 1
+
+    call("delete_exchange", "events")
+    rejected(404, "get_exchange", "events")
+
+
 def check_mirrors():
     call("put_mirror", "clicks", api.MirrorInput(partitions=2))
     assert [mirror.end_offsets for mirror in call("list_mirrors").items] == [[0, 0]]
@@ -211,6 +220,7 @@ check_rules_and_schedules()
 check_bindings()
 check_users()
 check_teams()
+check_exchanges()
 check_mirrors()
 check_bucket()
 check_transactions()
