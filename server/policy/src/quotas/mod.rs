@@ -11,7 +11,7 @@ use kubemq_broker::limits::MAX_QUOTAS;
 use kubemq_broker::{Documents, QUOTA_PREFIX, QuotaName, QuotaSet};
 use kubemq_formats::document::{UnreadableDocument, decode_with};
 use kubemq_runtime::FixedHashMap;
-use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::RwLock;
 
 use self::spec::{EVERY_CLIENT, GROUP_PREFIX};
 pub use self::spec::{MAX_QUOTA_CLIENTS, QuotaSpec};
@@ -49,14 +49,12 @@ pub struct ClientQuotas(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     /// Saves each send the lock while no quota names a client.
-    may_have_clients: AtomicBool,
+    has_clients: AtomicBool,
     table: RwLock<Table>,
 }
 
 #[derive(Default)]
 struct Table {
-    /// A changed catalog. The next lookup reads it, so that no entry waits for that while it is applied.
-    unread: Option<Documents>,
     /// The quotas that it was built from, by slot. A change reads only the document of its own quota.
     quotas: BTreeMap<usize, KnownQuota>,
     by_client: QuotasByName,
@@ -73,15 +71,15 @@ struct KnownQuota {
 }
 
 impl ClientQuotas {
-    /// Returns whether it is known that no quota names a client.
+    /// Returns whether no quota names a client.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        !self.0.may_have_clients.load(Ordering::Acquire)
+        !self.0.has_clients.load(Ordering::Acquire)
     }
 
     /// Returns the limits of a client that belongs to `groups`.
     pub fn limits_of(&self, client: &str, groups: &[String]) -> ClientLimits {
-        let table = self.current_table();
+        let table = self.0.table.read();
         let of_client = [client, EVERY_CLIENT].into_iter().filter_map(|name| table.by_client.get(name));
         let of_groups = groups.iter().filter_map(|group| table.by_group.get(group));
 
@@ -94,29 +92,26 @@ impl ClientQuotas {
 
     /// Follows a change of the catalog.
     pub fn update(&self, documents: &Documents) {
+        let stored = documents.list(QUOTA_PREFIX).filter_map(|(name, it)| Some((QuotaName::new(name)?, it.revision)));
+        let mut revisions: BTreeMap<QuotaName, u64> = stored.collect();
         let mut table = self.0.table.write();
 
-        if !table.quotas.is_empty() || table.unread.is_some() || documents.list(QUOTA_PREFIX).next().is_some() {
-            table.unread = Some(documents.clone());
-            self.0.may_have_clients.store(true, Ordering::Release);
+        table.retain(|known| revisions.get(&known.name) == Some(&known.revision));
+        for known in table.quotas.values() {
+            revisions.remove(&known.name);
         }
-    }
 
-    fn current_table(&self) -> RwLockReadGuard<'_, Table> {
-        let table = self.0.table.read();
-        if table.unread.is_none() {
-            return table;
-        }
-        drop(table);
+        // An unreadable quota names no client that could be stopped. The state machine still limits its channels.
+        let read = |name: &QuotaName| read_quota(documents, name.as_str()).ok().flatten().unwrap_or_default();
+        let specs: Vec<QuotaSpec> = revisions.keys().map(read).collect();
 
-        let mut table = self.0.table.write();
-        if let Some(documents) = table.unread.take() {
-            table.read(&documents);
+        table.by_client.reserve(specs.iter().map(|spec| spec.clients.len()).sum());
+        for ((name, revision), spec) in revisions.into_iter().zip(specs) {
+            table.add(name, revision, spec);
         }
 
         let has_clients = !table.by_client.is_empty() || !table.by_group.is_empty();
-        self.0.may_have_clients.store(has_clients, Ordering::Release);
-        RwLockWriteGuard::downgrade(table)
+        self.0.has_clients.store(has_clients, Ordering::Release);
     }
 }
 
@@ -130,25 +125,6 @@ pub fn read_quota(documents: &Documents, name: &str) -> Result<Option<QuotaSpec>
 }
 
 impl Table {
-    fn read(&mut self, documents: &Documents) {
-        let stored = documents.list(QUOTA_PREFIX).filter_map(|(name, it)| Some((QuotaName::new(name)?, it.revision)));
-        let mut revisions: BTreeMap<QuotaName, u64> = stored.collect();
-
-        self.retain(|known| revisions.get(&known.name) == Some(&known.revision));
-        for known in self.quotas.values() {
-            revisions.remove(&known.name);
-        }
-
-        // An unreadable quota names no client that could be stopped. The state machine still limits its channels.
-        let read = |name: &QuotaName| read_quota(documents, name.as_str()).ok().flatten().unwrap_or_default();
-        let specs: Vec<QuotaSpec> = revisions.keys().map(read).collect();
-
-        self.by_client.reserve(specs.iter().map(|spec| spec.clients.len()).sum());
-        for ((name, revision), spec) in revisions.into_iter().zip(specs) {
-            self.add(name, revision, spec);
-        }
-    }
-
     fn add(&mut self, name: QuotaName, revision: u64, spec: QuotaSpec) {
         let free = (0..MAX_QUOTAS).find(|slot| !self.quotas.contains_key(slot));
         debug_assert!(free.is_some(), "the state machine limits the number of quotas");
@@ -217,7 +193,6 @@ mod tests {
         assert_eq!(quotas.limits_of("orders", &["shop".to_owned()]), expected);
 
         quotas.update(&Documents::default());
-        assert_eq!(quotas.limits_of("orders", &[]), ClientLimits::default());
         assert!(quotas.is_empty());
     }
 }
