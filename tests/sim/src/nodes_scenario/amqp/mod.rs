@@ -1,8 +1,8 @@
 //! The scenario in which AMQP clients use any node while the leader keeps changing, and a quota comes and goes.
 //!
-//! Clients exchange real frames with the port. Publishers send to the exchange `orders`, which fills two [`COPIES`] that
-//! nobody consumes, and the queue [`WORK`]. What its consumers reject waits in [`RETRY`], and then dies again into both
-//! [`FAILED`] queues. `tenants` own exclusive queues.
+//! Clients exchange real frames with the port. Publishers send to the exchange `orders`, which fills two `COPIES` that
+//! nobody consumes, and the queue `WORK`. What its consumers reject waits in `RETRY`, and then dies again into both
+//! `FAILED` queues. `tenants` own exclusive queues.
 
 mod final_checks;
 mod model;

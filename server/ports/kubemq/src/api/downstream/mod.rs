@@ -11,7 +11,7 @@
 //! When the stream ends, all unsettled messages return to their queue. If it ends because the connection broke, that
 //! counts as a delivery, because the message may have crashed the client. Only leases outlast such an end, and a shutdown.
 //! Auto-acked messages are already gone from their queue, so they are sent before the stream ends, even during shutdown.
-//! A shutdown also waits for settlements: see [`stopping`].
+//! A shutdown also waits for settlements: see the module `stopping`.
 //!
 //! A bridge puts two keys into the metadata of its Gets. With `x-uncounted`, which the response repeats, only a nack
 //! counts against the messages. With `x-consumer`, the stream also replaces earlier ones of that name.
