@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from . import machine
 from .broker import Broker
+from .peers import RabbitMQ
 
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 HTTP_TIMEOUT_SECONDS = 30
@@ -95,18 +96,27 @@ class KubeMQ(Broker):
         return set(self.data(0).glob("snapshots/*.snapshot")), set(self.data(0).glob("log/*.seg"))
 
 
-class KafkaPort(KubeMQ):
-    """This broker, for Kafka's clients."""
-
-    system = "kafka"
+class OtherPort(KubeMQ):
+    """This broker, for the clients of another. A subclass names the `section` of the port's settings."""
 
     def start(self):
-        self.kafka_ports = self.reserve_ports()
+        self.client_ports = self.reserve_ports()
         super().start()
-        self.wait_for_ports(*self.kafka_ports)
+        self.wait_for_ports(*self.client_ports)
 
     def node_settings(self, node):
-        return ["kafka.enable=true", f"kafka.port={self.kafka_ports[node]}"]
+        return [f"{self.section}.enable=true", f"{self.section}.port={self.client_ports[node]}"]
 
     def address(self):
-        return f"127.0.0.1:{self.kafka_ports[0]}"
+        return f"127.0.0.1:{self.client_ports[0]}"
+
+
+class KafkaPort(OtherPort):
+    system = "kafka"
+    section = "kafka"
+
+
+class AmqpPort(OtherPort):
+    system = "rabbitmq"
+    section = "amqp"
+    batches = RabbitMQ.batches

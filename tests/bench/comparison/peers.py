@@ -9,10 +9,6 @@ from .broker import INSTALLED, RUST_CLIENTS, Broker
 LIBRARIES = f"usr/lib/{os.uname().machine}-linux-gnu"
 
 
-def debian_version(system):
-    return re.search(r"\d+\.\d+\.\d+", (INSTALLED / system / "version").read_text())[0]
-
-
 class Redis(Broker):
     system = "redis"
     title = "Redis Streams"
@@ -21,7 +17,7 @@ class Redis(Broker):
 
     def start(self):
         root = INSTALLED / "redis"
-        self.version = debian_version("redis")
+        self.version = re.search(r"\d+\.\d+\.\d+", (root / "version").read_text())[0]
         for node, port in enumerate(self.ports):
             self.data(node).mkdir()
             arguments = ["--bind", "127.0.0.1", "--port", port, "--dir", self.data(node), "--save", ""]
@@ -64,21 +60,21 @@ class RabbitMQ(Broker):
     batches = (64,)
 
     def start(self):
-        root = INSTALLED / "rabbitmq"
-        self.version = debian_version("rabbitmq")
+        root = INSTALLED / "rabbitmq/conda"
+        self.version = next(root.glob("lib/rabbitmq/plugins/rabbit-*")).name.rpartition("-")[2]
         # A node would otherwise start a name server that outlives it.
         epmd_port = self.reserve_ports()[0]
-        self.spawn(root / "runtime/epmd", "-port", epmd_port, "-address", "127.0.0.1")
+        self.spawn(root / "bin/epmd", "-port", epmd_port, "-address", "127.0.0.1")
         self.wait_for_ports(epmd_port)
 
         for node, distribution_port in enumerate(self.reserve_ports()):
             settings = "raft.segment_max_entries = 32768\n"
             if node > 0:
                 settings += "cluster_formation.classic_config.nodes.1 = n0@localhost\n"
+                settings += f"cluster_formation.classic_config.nodes.2 = n{node}@localhost\n"
             self.spawn(
-                (root / "scripts/rabbitmq-server").resolve(),
-                PATH=f"{root}/usr/lib/erlang/bin:{os.environ['PATH']}",
-                LD_LIBRARY_PATH=root / LIBRARIES,
+                root / "lib/rabbitmq/sbin/rabbitmq-server",
+                PATH=f"{root}/bin:{os.environ['PATH']}",
                 HOME=self.directory,
                 ERL_EPMD_PORT=epmd_port,
                 RABBITMQ_ALLOW_INPUT=1,

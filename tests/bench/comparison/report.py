@@ -6,7 +6,7 @@ from . import figures
 from .broker import ROOT
 from .machine import Failure
 from .peers import BY_SYSTEM
-from .rows import BROKER_ROWS, CLIENT_ROWS, JOB_ROWS, PEERS, THROUGHPUT, WORKER
+from .rows import AMQP_ROWS, BROKER_ROWS, CLIENT_ROWS, JOB_ROWS, PEERS, THROUGHPUT, WORKER
 
 PAGE = ROOT / "deploy/manual/performance.md"
 DETAILS_PAGE = ROOT / "tests/bench/RESULTS.md"
@@ -14,6 +14,7 @@ MAX_WARM_COMPILER_SHARE = 0.15
 START_MARKER = "<!-- Start of the results that tests/bench/compare generates. -->\n"
 CLIENTS_MARKER = "<!-- Start of the results for many clients that tests/bench/compare generates. -->\n"
 JOBS_MARKER = "<!-- Start of the results for background jobs that tests/bench/compare generates. -->\n"
+AMQP_MARKER = "<!-- Start of the results for AMQP clients that tests/bench/compare generates. -->\n"
 COSTS_MARKER = "<!-- Start of the costs that tests/bench/compare generates. -->\n"
 END_MARKER = "<!-- End of the generated results. -->\n"
 
@@ -209,6 +210,7 @@ def summary(results):
         brokers_summary(only(BROKER_ROWS, results))
         + clients_summary(only(CLIENT_ROWS, results))
         + jobs_summary(only(JOB_ROWS, results))
+        + clients_summary(only(AMQP_ROWS, results))
     )
 
 
@@ -277,4 +279,6 @@ def write(results):
         replace_section(CLIENTS_MARKER, clients_summary(clients))
     if jobs := only(JOB_ROWS, results):
         replace_section(JOBS_MARKER, jobs_summary(jobs))
+    if amqp := only(AMQP_ROWS, results):
+        replace_section(AMQP_MARKER, clients_summary(amqp))
     update_manual(results)

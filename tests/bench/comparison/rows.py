@@ -111,7 +111,15 @@ JOB_ROWS = [
     Row("leases", "Leased jobs, 100 workers ÷ asynq", LEASED, peers=("asynq",)),
 ]
 
+# And these, in which RabbitMQ's client also calls this broker.
+AMQP_ROWS = [
+    Row("amqp", "AMQP: publish + receive + ack", replace(GO, gogc=400), peers=("rabbitmq",)),
+    Row("amqp-senders", "AMQP: 1,000 synchronous senders", SENDERS, peers=("rabbitmq",)),
+    Row("amqp-workers", "AMQP: 1,000 workers on one queue", WORKERS, peers=("rabbitmq",)),
+    Row("amqp-sender", "AMQP: one synchronous sender", GO_SENDER, peers=("rabbitmq",)),
+]
+
 # These say something only about two builds.
 BASELINE_ROWS = [Row("memory", "Memory with a million messages and no rule", PLAIN_BACKLOG, peers=())]
 
-ROWS = BROKER_ROWS + CLIENT_ROWS + JOB_ROWS + BASELINE_ROWS
+ROWS = BROKER_ROWS + CLIENT_ROWS + JOB_ROWS + AMQP_ROWS + BASELINE_ROWS

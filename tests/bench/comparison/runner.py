@@ -6,8 +6,8 @@ from dataclasses import dataclass, replace
 
 from . import figures, machine, peers
 from .broker import Broker
-from .kubemq import KubeMQ
-from .rows import THROUGHPUT, Load
+from .kubemq import AmqpPort, KubeMQ
+from .rows import AMQP_ROWS, THROUGHPUT, Load
 from .sample import measure
 
 SCREENING_ROUNDS = 2
@@ -90,7 +90,8 @@ class Runner:
         return result | {"other": other.broker.title, "short": list(short.values()), "long": list(long.values())}
 
     def start_own(self, stack, directory, row, program, threads):
-        broker = stack.enter_context(KubeMQ(directory, row.nodes, program, threads))
+        kind = AmqpPort if row in AMQP_ROWS else KubeMQ
+        broker = stack.enter_context(kind(directory, row.nodes, program, threads))
         if row.queues:
             broker.fill("idle", row.queues, row.queues)
 

@@ -46,15 +46,21 @@ func (r rabbitMQ) publish(bodies [][]byte) {
 
 // One acknowledgement covers half of the prefetched messages.
 func (rabbitMQ) consume(received func(body []byte)) {
-	consumer := newChannel()
-	must(consumer.Qos(2*fetchSize(), 0, false))
-	deliveries, err := consumer.Consume(*queue, "one", false, false, false, false, nil)
-	must(err)
+	acknowledgeDeliveries(subscribeToRabbitMQ("one", 2*fetchSize()), fetchSize(), received)
+}
 
+func subscribeToRabbitMQ(name string, prefetch int) <-chan amqp.Delivery {
+	consumer := newChannel()
+	must(consumer.Qos(prefetch, 0, false))
+	return checked(consumer.Consume(*queue, name, false, false, false, false, nil))
+}
+
+// acknowledgeDeliveries passes each body to received, and acknowledges count messages at a time. It never returns.
+func acknowledgeDeliveries(deliveries <-chan amqp.Delivery, count int, received func(body []byte)) {
 	for delivery := range deliveries {
 		received(delivery.Body)
-		if delivery.DeliveryTag%uint64(fetchSize()) == 0 {
-			must(delivery.Ack(true))
+		if delivery.DeliveryTag%uint64(count) == 0 {
+			must(delivery.Ack(count > 1))
 		}
 	}
 	log.Fatal("the subscription ended")

@@ -10,7 +10,11 @@ import (
 
 // senders opens -connections, each of which sends one message at a time.
 func senders(m *meter) {
-	connect := forSystem(map[string]func(body []byte) func(){"kubemq": kubeMQSender, "redis": redisSender})
+	connect := forSystem(map[string]func(body []byte) func(){
+		"kubemq":   kubeMQSender,
+		"redis":    redisSender,
+		"rabbitmq": rabbitMQSender,
+	})
 	body := randomBody()
 
 	var sends []func()
@@ -50,4 +54,10 @@ func redisSender(body []byte) func() {
 	connection := dialRedis()
 	message := &redis.XAddArgs{Stream: *queue, Values: []any{"body", body}}
 	return func() { must(connection.XAdd(context.Background(), message).Err()) }
+}
+
+func rabbitMQSender(body []byte) func() {
+	connection := connectRabbitMQ()
+	bodies := [][]byte{body}
+	return func() { connection.publish(bodies) }
 }

@@ -11,9 +11,10 @@ import (
 // workers opens -connections, each of which takes and acknowledges one message at a time from the same queue.
 func workers(m *meter) {
 	start := forSystem(map[string]func(name string, received func()){
-		"kubemq": startKubeMQWorker,
-		"redis":  startRedisWorker,
-		"asynq":  startAsynqWorker,
+		"kubemq":   startKubeMQWorker,
+		"redis":    startRedisWorker,
+		"asynq":    startAsynqWorker,
+		"rabbitmq": startRabbitMQWorker,
 	})
 	broker := forSystem(clients)()
 	window := newWindow(m, 1)
@@ -52,4 +53,9 @@ func startKubeMQJobs(name string, run func(*pb.QueueMessage), acknowledged func(
 
 func startRedisWorker(name string, received func()) {
 	go readGroup(dialRedis(), name, 1, func(string) { received() })
+}
+
+func startRabbitMQWorker(name string, received func()) {
+	deliveries := subscribeToRabbitMQ(name, 1)
+	go acknowledgeDeliveries(deliveries, 1, func([]byte) { received() })
 }
