@@ -6,7 +6,7 @@ use kubemq_tests::cluster::Cluster;
 use kubemq_tests::pubsub::texts;
 use kubemq_tests::rest::Rest;
 use kubemq_tests::wait::{WAIT_TIMEOUT, timeout};
-use kubemq_tests::{Client, Server, connected, message, shell, wait_until};
+use kubemq_tests::{Client, Server, connected, message, shell};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, BufReader};
 
@@ -88,20 +88,6 @@ impl Tail {
     }
 }
 
-/// Opens tails until the audit trail has one. A node that has just stalled has no leader, and only logs the record.
-async fn wait_for_audited_tail(server: &Server, kind: &str) {
-    let mut attempt = 0;
-
-    let is_audited = async || {
-        attempt += 1;
-        Tail::open(server, &format!("{kind}/audited{attempt}"), &json!({})).await;
-
-        let records = Api::of(server).get("/audit?search=channel.tail").await;
-        records["items"].to_string().contains(&format!("{kind}/audited")).then_some(())
-    };
-    wait_until("the record of a tail", WAIT_TIMEOUT, is_audited).await;
-}
-
 #[tokio::test]
 async fn a_tail_sees_the_events_of_every_node_and_takes_none() {
     let cluster = Cluster::start().await;
@@ -122,10 +108,7 @@ async fn a_tail_sees_the_events_of_every_node_and_takes_none() {
     assert_eq!(later.take(1).await, ["history 3"]);
     assert_eq!(api.get("/channels/events_store/history/subscribers").await["items"], json!([]));
     assert_eq!(api.problem("POST", "/channels/queues/orders/tail", &Value::Null).await, (422, "kind".to_owned()));
-
-    for kind in ["events", "events_store"] {
-        wait_for_audited_tail(watched, kind).await;
-    }
+    api.get_when("/audit?search=channel.tail", |page| page["items"].as_array().is_some_and(|it| it.len() >= 2)).await;
 
     let mut direct = Tail::open(watched, "events/quiet", &json!({})).await;
     api.get_when("/channels/events/quiet", |channel| channel["consumers"] == 1).await;

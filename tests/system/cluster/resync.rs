@@ -96,12 +96,9 @@ async fn a_failing_resync_backs_off_and_says_why() {
     let leader = &cluster.nodes[0];
     leader.wait_for_log("1.6s").await;
     leader.wait_for_log("a node is resyncing").await;
-    // The command fails while a stall of either voter leaves the cluster without a leader.
-    let ask = async || kubemq(&["cluster", "status", "--management", &leader.http()]).await;
-    let status = wait_until("the status", WAIT_TIMEOUT, async || Some(ask().await).filter(|it| it.status.success()));
-    let status = printed(&status.await, 0);
+    let status = leader.manage(&["cluster", "status"]).await;
     assert!(status.contains("it is resyncing; attempt ") && status.contains("snapshots"), "{status}");
-    leader.wait_for_metric("kubemq_resync_failed_attempts", |attempts| attempts >= 4.0).await;
+    assert!(leader.metric("kubemq_resync_failed_attempts") >= 4.0);
 
     disk.set(1_500);
     fs::rename(&moved, &snapshots).unwrap();
